@@ -176,6 +176,7 @@ pub async fn run(
     let settings = stage::Settings {
         s3_endpoint: config.s3_endpoint.clone(),
         region: config.s3_region.clone(),
+        requester_pays: config.s3_requester_pays.iter().cloned().collect(),
         cache_dir: config.state_dir.join("cache"),
         input_servers: config.input_servers.clone(),
     };

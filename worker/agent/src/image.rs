@@ -7,6 +7,7 @@
 mod archive;
 mod ecr;
 mod failure;
+mod home;
 mod known;
 mod layer;
 mod manifest;

@@ -12,6 +12,7 @@ pub mod checkpoint;
 mod checksum;
 pub mod connections;
 mod copies;
+mod current;
 mod direct;
 mod download;
 mod failure;
@@ -39,20 +40,23 @@ mod upload;
 mod web;
 
 use std::{
+    collections::BTreeSet,
     os::fd::AsRawFd,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use aws_sdk_s3::{
     Client,
+    error::SdkError,
     primitives::{ByteStream, Length},
 };
 use bytes::Bytes;
-use millgrid_aws::Access;
+use millgrid_aws::{Access, buckets::Buckets};
 use millgrid_http::download::Downloader;
 use tokio::sync::{OnceCell, Semaphore};
+use worker_core::outputs::Glob;
 
 use self::progress::tried;
 use crate::files;
@@ -88,6 +92,8 @@ pub struct Settings {
     pub s3_endpoint: Option<String>,
     /// The region; absent: what the environment, the profile or the machine says.
     pub region: Option<String>,
+    /// The requester-pays buckets whose charges the worker's account accepts.
+    pub requester_pays: BTreeSet<String>,
     /// The folder for cached objects and temporary files; best on the file system of the tasks' directories.
     pub cache_dir: PathBuf,
     /// The way to web servers, including those that may have private addresses.
@@ -114,6 +120,20 @@ pub struct ResolvedOutput {
     pub prefix: String,
     /// Whether it is fine that nothing matches.
     pub optional: bool,
+    /// Whether directories that match are published and execute bits are kept: see `JobSpec.current_staging`.
+    pub current_staging: bool,
+}
+
+impl ResolvedOutput {
+    /// An output whose placeholders were replaced.
+    pub fn new(output: &proto::v1::Output, current_staging: bool) -> Self {
+        Self { glob: output.glob.clone(), prefix: output.prefix.clone(), optional: output.optional, current_staging }
+    }
+
+    fn parse_glob(&self) -> Result<Glob, StageFailure> {
+        let glob = Glob::parse(&self.glob).map_err(|what| StageFailure::permanent(&self.glob, what))?;
+        Ok(if self.current_staging { glob.with_directories() } else { glob })
+    }
 }
 
 /// Identifies the attempt that made an upload; stored as the object's metadata.
@@ -139,8 +159,11 @@ pub struct Stage {
 
 struct Inner {
     access: Access,
-    /// The S3 client, created on first use, since the region may have to come from the instance metadata.
-    client: OnceCell<Client>,
+    requester_pays: BTreeSet<String>,
+    /// The S3 clients, created on first use, since the region may have to come from the instance metadata.
+    buckets: OnceCell<Buckets>,
+    /// The buckets for which a denied clean-up of uploads was logged.
+    uncleaned: Mutex<BTreeSet<String>>,
     direct: OnceCell<millgrid_aws::direct::Direct>,
     placer: place::Placer,
     cache: cache::Cache,
@@ -167,12 +190,13 @@ impl Stage {
             credentials: None,
             on_try: Some(tried),
         };
-        Stage::open(access, OnceCell::new(), settings.cache_dir, settings.input_servers)
+        Stage::open(access, settings.requester_pays, None, settings.cache_dir, settings.input_servers)
     }
 
     fn open(
         access: Access,
-        client: OnceCell<Client>,
+        requester_pays: BTreeSet<String>,
+        client: Option<Client>,
         cache_dir: PathBuf,
         input_servers: Downloader,
     ) -> std::io::Result<Stage> {
@@ -182,7 +206,9 @@ impl Stage {
         Ok(Stage {
             inner: Arc::new(Inner {
                 access,
-                client,
+                buckets: OnceCell::new_with(client.map(|client| Buckets::new(client, requester_pays.clone()))),
+                requester_pays,
+                uncleaned: Mutex::default(),
                 direct,
                 placer,
                 cache,
@@ -210,9 +236,8 @@ impl Stage {
     /// Stores a small object of the grid's own.
     pub async fn put_object(&self, url: &str, body: Bytes) -> Result<(), StageFailure> {
         let ObjectUrl { bucket, key } = ObjectUrl::parse(url)?;
-        let client = self.own_client().await;
-        let request = || client.put_object().bucket(&bucket).key(&key).body(ByteStream::from(body.clone()));
-        self.ask(|| request().send()).await.map(drop).map_err(|error| StageFailure::of_request(url, &error))
+        let request = |client: Client| client.put_object().bucket(&bucket).key(&key).body(body.clone().into()).send();
+        self.as_worker().ask(&bucket, request).await.map(drop).map_err(|error| StageFailure::of_request(url, &error))
     }
 
     /// Stores the first `length` bytes of a file as an object.
@@ -221,21 +246,32 @@ impl Stage {
         // The SDK reopens the path for retries; going through the descriptor ensures that it gets the same file.
         let file = files::open(path).map_err(|error| StageFailure::permanent(url, error))?;
         let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-        let body = ByteStream::read_from().path(path).length(Length::Exact(length)).build().await;
-        let body = body.map_err(|error| StageFailure::permanent(url, error))?;
-        let request = self.own_client().await.put_object().bucket(bucket).key(key).body(body);
-        request.send().await.map(drop).map_err(|error| StageFailure::of_request(url, &error))
+        let (bucket, key, path) = (&bucket, &key, &path);
+        let request = |client: Client| async move {
+            let body = ByteStream::read_from().path(path).length(Length::Exact(length)).build().await;
+            let body = body.map_err(SdkError::construction_failure)?;
+            client.put_object().bucket(bucket).key(key).body(body).send().await
+        };
+        let sent = self.own_buckets().await.send(bucket, request).await;
+        sent.map(drop).map_err(|error| StageFailure::of_request(url, &error))
     }
 
-    /// The client for inputs and outputs.
-    async fn client(&self) -> &Client {
-        let own = self.own_client().await;
-        self.owner.as_ref().map_or(own, |owner| owner.client(own))
+    /// The clients for inputs and outputs.
+    async fn buckets(&self) -> &Buckets {
+        let own = self.own_buckets().await;
+        self.owner.as_ref().map_or(own, |owner| owner.buckets(own))
     }
 
-    /// The client for the grid's own objects.
-    async fn own_client(&self) -> &Client {
-        self.inner.client.get_or_init(|| Box::pin(millgrid_aws::connect(self.inner.access.clone()))).await
+    /// The clients with the worker's own credentials.
+    async fn own_buckets(&self) -> &Buckets {
+        let Inner { access, requester_pays, buckets, .. } = &*self.inner;
+        let connect = || async { Buckets::new(millgrid_aws::connect(access.clone()).await, requester_pays.clone()) };
+        buckets.get_or_init(|| Box::pin(connect())).await
+    }
+
+    /// The stage for the grid's own objects.
+    fn as_worker(&self) -> Stage {
+        Stage { inner: Arc::clone(&self.inner), owner: None }
     }
 }
 

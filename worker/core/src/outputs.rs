@@ -11,6 +11,8 @@ pub struct Glob {
     matcher: GlobMatcher,
     folder: String,
     steps: Option<Vec<Step>>,
+    /// Whether a directory that matches stands for all files below it.
+    has_directories: bool,
 }
 
 /// One path component of a glob. A glob with braces that span folders has no steps.
@@ -37,7 +39,13 @@ impl Glob {
             folder: literal_folder(&glob),
             matcher: matcher(&glob).map_err(|error| error.kind().to_string())?.compile_matcher(),
             steps: glob.split('/').map(step).collect(),
+            has_directories: false,
         })
+    }
+
+    /// The same glob, which also names all files below the directories that it matches.
+    pub fn with_directories(self) -> Glob {
+        Glob { has_directories: true, ..self }
     }
 
     /// The folders before the first wildcard, each with its slash: all files are below, and their keys begin behind it.
@@ -47,7 +55,9 @@ impl Glob {
 
     /// Whether this file, relative to the task's directory, is an output.
     pub fn names(&self, file: &Path) -> bool {
+        let mut directories = file.ancestors().skip(1).filter(|directory| !directory.as_os_str().is_empty());
         self.matcher.is_match(file)
+            || (self.has_directories && directories.any(|directory| self.matcher.is_match(directory)))
     }
 
     /// Whether any file below this folder can be an output.
@@ -58,10 +68,11 @@ impl Glob {
             match steps.next() {
                 Some(Step::Deep) => return true,
                 Some(Step::Named(matcher)) if matcher.is_match(name.as_os_str()) => {}
-                Some(Step::Named(_)) | None => return false,
+                Some(Step::Named(_)) => return false,
+                None => return self.has_directories,
             }
         }
-        steps.next().is_some()
+        self.has_directories || steps.next().is_some()
     }
 }
 

@@ -105,12 +105,13 @@ fn select(wanted: &Source<'_>, path: &str, objects: Vec<OutputObject>) -> Vec<Re
     let folder = wanted.path.is_empty() || wanted.path.ends_with('/');
     let mut found: Vec<(u64, String, OutputObject)> = Vec::new();
     for object in objects {
-        if folder {
-            if let Some(below) = object.path.strip_prefix(wanted.path) {
-                found.push((object.index, below.to_owned(), object));
-            }
-        } else if object.path == wanted.path {
-            found.push((object.index, String::new(), object));
+        // A directory may be named without its slash, as in `--out`.
+        let below = match object.path.strip_prefix(wanted.path) {
+            Some(rest) if folder || rest.is_empty() => Some(rest),
+            rest => rest.and_then(|rest| rest.strip_prefix('/')),
+        };
+        if let Some(below) = below.map(str::to_owned) {
+            found.push((object.index, below, object));
         }
     }
     let several = found.iter().any(|(index, ..)| *index != found[0].0);
@@ -165,6 +166,8 @@ mod tests {
         check("41.0", "", &[("s3://b/0/a.txt", "a.txt"), ("s3://b/0/res/b.txt", "res/b.txt")]);
         check("41/a.txt", "in", &[("s3://b/0/a.txt", "in/0/a.txt"), ("s3://b/1/a.txt", "in/1/a.txt")]);
         check("41/res/", "in/", &[("s3://b/0/res/b.txt", "in/0/b.txt"), ("s3://b/1/res/b.txt", "in/1/b.txt")]);
+        check("41.1/res", "in", &[("s3://b/1/res/b.txt", "in/b.txt")]);
+        check("41/re", "in", &[]);
         check("41/nosuch", "in", &[]);
     }
 

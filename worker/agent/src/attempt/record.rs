@@ -137,6 +137,15 @@ pub struct Memo {
     /// See [`crate::attempt::prepare::Ready::reuse_key`].
     #[prost(bytes = "bytes", tag = "320")]
     pub reuse_key: Bytes,
+    /// See [`crate::attempt::prepare::Ready::not_reused`].
+    #[prost(string, tag = "470")]
+    pub not_reused: String,
+    /// `JobSpec.current_staging`.
+    #[prost(bool, tag = "471")]
+    pub current_staging: bool,
+    /// Whether the task sees its directory at the [fixed path](crate::isolation::fixed_path).
+    #[prost(bool, tag = "472")]
+    pub has_fixed_path: bool,
     /// The checkpoint settings from the job's spec.
     #[prost(message, optional, tag = "240")]
     pub checkpoint: Option<v1::Checkpoint>,

@@ -1,11 +1,14 @@
 //! Tasks with `reuse`: the key by which two tasks are the same, and the look-up before a start
 //! (`docs/guide/reuse.md`).
 
+mod difference;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
 use proto::{
     image::Digest,
+    limits,
     v1::{Cause, JobSpec, Manifest},
 };
 use worker_core::{Failure, Input, Task};
@@ -20,8 +23,12 @@ use crate::{
     core_loop::Event,
     image::Wanted,
     session::{connection::Coordinators, session_record::Grounds},
-    stage::{InputVersion, Stage, UploadLabels},
+    stage::{InputVersion, ResolvedOutput, Stage, UploadLabels},
 };
+
+/// Variables that the command line sets for a Slurm script. Like `MILLGRID_JOB_ID` and `MILLGRID_CPUS`, they describe the
+/// job and its resources, which may differ.
+const NOT_IN_KEY: [&str; 4] = ["SLURM_JOB_ID", "SLURM_JOBID", "SLURM_ARRAY_JOB_ID", "SLURM_CPUS_PER_TASK"];
 
 /// The inputs of one attempt's look-up.
 pub struct Lookup {
@@ -53,7 +60,7 @@ struct Versions {
 }
 
 impl Lookup {
-    /// Ends the attempt with recorded outputs if there are any; else runs `preparation`, and adds the key to its result.
+    /// Ends the attempt with recorded outputs if there are any; else runs `preparation`, and adds the key and the reason to its result.
     /// The look-up itself fails no task: a missing input is the preparation's to report.
     pub async fn or_prepare(mut self, preparation: impl Future<Output = Event>) -> Event {
         let attempt = self.task.key;
@@ -70,14 +77,22 @@ impl Lookup {
             Ok(known) => known,
             Err(failure) => {
                 tracing::warn!(%attempt, why = failure.detail, "the reuse lookup failed; the task runs and its outputs aren't recorded");
-                return preparation.await;
+                return with_reason(preparation.await, format!("the lookup failed: {}", failure.detail));
             }
         };
-        match self.recall(&key).await {
-            Ok(manifest) => return Event::Input(Input::Reused { key: attempt, manifest }),
-            Err(failure) => tracing::debug!(%attempt, why = failure.detail, "not reused"),
-        }
-        let mut prepared = preparation.await;
+        let obstacle = match self.recall(&key).await {
+            Ok(Some(manifest)) => return Event::Input(Input::Reused { key: attempt, manifest }),
+            Ok(None) => None,
+            Err(failure) => Some(failure.detail),
+        };
+        let reason = async {
+            match obstacle {
+                Some(reason) => reason,
+                None => Box::pin(self.explain_miss(&key, &versions)).await,
+            }
+        };
+        let (prepared, reason) = tokio::join!(preparation, reason);
+        let mut prepared = with_reason(prepared, reason);
         // The key must describe what the task really reads. A checkpoint may stem from other versions of the inputs, and an
         // input may have been replaced while it was staged.
         let resumes = self.plan.spec().checkpoint.is_some() && attempt.attempt > 1;
@@ -102,11 +117,21 @@ impl Lookup {
         Ok(Versions { inputs, secrets: opened.variables, image })
     }
 
-    async fn recall(&self, key: &[u8]) -> Result<Manifest, Failure> {
-        let outputs = self.plan.outputs(&Values::new(&self.task)?)?;
+    async fn recall(&self, key: &[u8]) -> Result<Option<Manifest>, Failure> {
+        let (outputs, current_staging) =
+            (self.plan.outputs(&Values::new(&self.task)?)?, self.plan.spec().current_staging);
+        let outputs: Vec<_> = outputs.iter().map(|output| ResolvedOutput::new(output, current_staging)).collect();
         let recalled = self.stage.recall(key, &outputs, &self.labels, &self.grounds.grid_prefix).await;
         recalled.map_err(|failure| staging(Cause::StageOut, failure))
     }
+}
+
+fn with_reason(mut prepared: Event, mut reason: String) -> Event {
+    if let Event::Prepared(_, Ok(ready)) = &mut prepared {
+        reason.truncate(reason.floor_char_boundary(limits::DETAIL_BYTES));
+        ready.not_reused = reason;
+    }
+    prepared
 }
 
 fn key(cluster: &str, task: &Task, versions: &Versions) -> Result<Bytes, Malformed> {
@@ -122,8 +147,11 @@ fn key(cluster: &str, task: &Task, versions: &Versions) -> Result<Bytes, Malform
     // The spec says how many secrets follow.
     add(&spec.encode_to_vec());
     versions.secrets.iter().for_each(|secret| add(secret));
-    for InputVersion { path, source, etag, .. } in &versions.inputs {
+    for InputVersion { path, source, etag, executable, .. } in &versions.inputs {
         [path, source, etag].iter().for_each(|text| add(text.as_bytes()));
+        if *executable {
+            add(b"\0executable");
+        }
     }
     Ok(Bytes::copy_from_slice(hasher.finalize().as_bytes()))
 }
@@ -137,6 +165,9 @@ fn significant_spec(task: &Task) -> Result<JobSpec, Malformed> {
     (spec.time_limit, spec.queue_time_limit, spec.total_time_limit, spec.grace) = Default::default();
     (spec.retry, spec.at_most_once, spec.array, spec.after, spec.hold) = Default::default();
     spec.reveal_reuse();
+    if spec.current_staging {
+        spec.env.retain(|name, _| !NOT_IN_KEY.contains(&name.as_str()));
+    }
     // Inputs count by their versions, and outputs are copied to whatever prefix.
     spec.inputs.iter_mut().for_each(|input| input.source.clear());
     spec.outputs.iter_mut().for_each(|output| output.prefix.clear());
@@ -171,7 +202,7 @@ mod tests {
     #[test]
     fn the_key_holds_all_that_a_task_reads_and_nothing_else() {
         let first = key_of(1, "ann", |_, _, _| {});
-        let cases: [(bool, Change); 15] = [
+        let cases: [(bool, Change); 17] = [
             (true, |spec, _, _| (spec.name, spec.priority) = ("other".into(), 5)),
             (true, |spec, _, _| spec.outputs[0].prefix = "s3://b/{job}/".into()),
             (true, |_, task, _| task.key.attempt = 2),
@@ -181,6 +212,8 @@ mod tests {
             (false, |spec, _, _| spec.chdir = "/".into()),
             (false, |spec, _, _| spec.files.push(LocalFile::default())),
             (false, |spec, _, _| spec.outputs[0].glob = "*".into()),
+            (false, |spec, _, _| spec.current_staging = true),
+            (false, |_, _, versions| versions.inputs[0].executable = true),
             (false, |_, task, _| task.index = 1),
             (false, |_, task, _| task.row = "1".into()),
             (false, |_, _, versions| versions.inputs[0].etag = "1".into()),
@@ -194,5 +227,9 @@ mod tests {
         assert_ne!(key_of(1, "bob", |_, _, _| {}), first);
         let by_job: Change = |spec, _, _| spec.command.push("{job}".into());
         assert_ne!(key_of(1, "ann", by_job), key_of(2, "ann", by_job));
+        let of_slurm: Change = |spec, _, _| {
+            (spec.current_staging, spec.env) = (true, [("SLURM_JOB_ID".into(), "{job}".into())].into());
+        };
+        assert_eq!(key_of(1, "ann", of_slurm), key_of(2, "ann", of_slurm));
     }
 }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use proto::v1::Output;
 use worker_core::Key;
 
 use super::Agent;
@@ -18,9 +17,10 @@ impl Agent {
     /// Begins to stream the outputs of an attempt whose process runs, if its job asks for that. A repeat changes nothing.
     pub(super) fn begin_streaming(&mut self, key: Key) {
         let Some(record) = self.records.get(&key).filter(|record| record.streamer.is_none()) else { return };
-        let asked = record.memo.outputs.iter().filter(|output| output.stream).cloned();
-        let outputs: Vec<_> =
-            asked.map(|Output { glob, prefix, .. }| ResolvedOutput { glob, prefix, optional: true }).collect();
+        let asked = record.memo.outputs.iter().filter(|output| output.stream);
+        let outputs: Vec<_> = asked
+            .map(|output| ResolvedOutput { optional: true, ..ResolvedOutput::new(output, record.memo.current_staging) })
+            .collect();
         if outputs.is_empty() {
             return;
         }

@@ -21,12 +21,12 @@ use crate::{
     },
     image::Wanted,
     isolation::{
-        sandbox,
+        fixed_path, sandbox,
         task_user::{self, TaskUser},
     },
     keeper,
     outage::Limit,
-    stage::{Earlier, ResolvedOutput, UploadLabels},
+    stage::{Earlier, ResolvedOutput, StageFailure, UploadLabels},
 };
 
 /// Up to this many small files or globs are handled inline, which is faster than waking another thread.
@@ -44,6 +44,7 @@ impl Agent {
         let memo = Memo { resources: Some(task.resources), index: task.index, user, ..Memo::default() };
         let memo = Memo { checkpoint: plan.spec().checkpoint.clone(), requeue_exit: plan.spec().requeue_exit, ..memo };
         let memo = Memo { answers: plan.spec().answers, streams_alone: plan.streams_alone(), ..memo };
+        let memo = Memo { current_staging: plan.spec().current_staging, ..memo };
         self.records.insert(key, Record::new(directory.clone(), memo));
         self.spools.open(key);
         let room = match room {
@@ -67,6 +68,7 @@ impl Agent {
         let quick = plan.spec().files.len() <= QUICK_FILES && !has_image;
         let lookup = plan.spec().wants_reuse().then(|| self.lookup(&task, image.clone()));
         let (events, environments) = (self.events.clone(), Arc::clone(&self.environments));
+        let adds_home = plan.spec().current_staging && self.keeper_knows_mounts;
         let fetch = async move {
             let server = made.as_ref().ok().and_then(|ready| ready.launch.fork_server.as_ref());
             let server = server.map(|server| (server, state_dir.as_path()));
@@ -80,7 +82,12 @@ impl Agent {
                 ready.launch.add(opened.variables);
                 if let Some(image) = &image {
                     let credentials = opened.registry.as_deref();
-                    ready.image = Some(image.prepare(plan.spec(), credentials, &mut ready.launch).await?);
+                    let mut pulled = image.prepare(plan.spec(), credentials, &mut ready.launch).await?;
+                    if adds_home {
+                        let added = pulled.add_home(plan.spec(), &mut ready.launch, &places.directory).await;
+                        added.map_err(|error| prepare::system("copy the image's home directory", &error))?;
+                    }
+                    ready.image = Some(pulled);
                 }
                 prepare::environment(&task, &plan, &places, &stage, &blobs, &environments, &mut ready).await?;
                 Ok(ready)
@@ -140,7 +147,7 @@ impl Agent {
     }
 
     pub(super) fn keep_ready(&mut self, key: Key, result: Result<Ready, Failure>) -> Result<(), Failure> {
-        let Ready { launch, image, environment, outputs, former, reuse_key, .. } = result?;
+        let Ready { launch, image, environment, outputs, former, reuse_key, not_reused } = result?;
         if image.is_some() && !self.keeper_knows_images {
             let why = std::io::Error::other("its keeper is of an earlier release; drain the worker and restart both");
             return Err(prepare::system("run an image", &why));
@@ -148,7 +155,7 @@ impl Agent {
         if let Some(record) = self.records.get_mut(&key) {
             record.working = None;
             (record.memo.outputs, record.memo.former) = (outputs, former);
-            record.memo.reuse_key = reuse_key;
+            (record.memo.reuse_key, record.memo.not_reused) = (reuse_key, not_reused);
             record.scratch = launch.resources.scratch_gib > 0;
             record.launch = Some(launch);
             record.memo.environment = environment.as_ref().map(|built| built.name().to_owned()).unwrap_or_default();
@@ -177,6 +184,14 @@ impl Agent {
             if let Some(server) = &mut launch.fork_server {
                 server.move_into(room);
             }
+        }
+        if record.memo.current_staging
+            && record.memo.checkpoint.is_some()
+            && self.keeper_knows_mounts
+            && let Some(sandbox) = room.as_mut().and_then(|room| room.sandbox.as_mut())
+        {
+            fixed_path::apply(&record.directory, &mut launch, sandbox);
+            record.memo.has_fixed_path = true;
         }
         let fork_server = launch.fork_server.as_ref().map(|server| server.id.clone()).unwrap_or_default();
         let group = launch.fork_server.as_ref().map(|server| server.group.clone()).unwrap_or_default();
@@ -234,29 +249,31 @@ impl Agent {
     pub(super) fn stage_out(&mut self, key: Key) {
         let streamer = self.records.get_mut(&key).and_then(|record| record.streamer.take());
         let Some(record) = self.records.get(&key) else { return };
-        let outputs: Vec<ResolvedOutput> = record
-            .memo
-            .outputs
-            .iter()
-            .cloned()
-            .map(|v1::Output { glob, prefix, optional, .. }| ResolvedOutput { glob, prefix, optional })
-            .collect();
+        let resolve = |output: &v1::Output| ResolvedOutput::new(output, record.memo.current_staging);
+        let outputs: Vec<ResolvedOutput> = record.memo.outputs.iter().map(resolve).collect();
         let (stage, work, former) = (self.stage.clone(), record.directory.join(WORK), record.memo.former.clone());
         let (labels, user) = (self.labels(key, record.memo.index), record.memo.user);
         let (grid, grounds) = (Arc::clone(&self.grid), self.grounds.clone());
-        let reuse_key = record.memo.reuse_key.clone();
+        let (reuse_key, not_reused) = (record.memo.reuse_key.clone(), record.memo.not_reused.clone());
+        let moved = record.memo.has_fixed_path.then(|| record.directory.clone());
         let quick = outputs.len() <= QUICK_FILES;
         let upload = async move {
             let mut earlier = Earlier { former, ..Earlier::default() };
             if let Some(streamer) = streamer {
                 earlier.streamed = streamer.finish().await;
             }
-            let result = match stage.for_owner(&grid, &grounds, key).await {
-                Ok(stage) => stage.stage_out(&work, user, &outputs, earlier, &labels, &grounds.grid_prefix).await,
-                Err(failure) => Err(failure),
+            let staged = async {
+                if let Some(directory) = moved {
+                    let done = tokio::task::spawn_blocking(move || fixed_path::repoint_links(&directory, user)).await;
+                    let done = done.map_err(std::io::Error::other).and_then(|done| done);
+                    done.map_err(|error| StageFailure { detail: format!("outputs: {error}"), retryable: true })?;
+                }
+                let stage = stage.for_owner(&grid, &grounds, key).await?;
+                stage.stage_out(&work, user, &outputs, earlier, &labels, &grounds.grid_prefix).await
             };
+            let result = staged.await;
             let result = result.map_err(|failure| prepare::staging(Cause::StageOut, failure));
-            let result = result.map(|manifest| Manifest { reuse_key, ..manifest });
+            let result = result.map(|manifest| Manifest { reuse_key, not_reused, ..manifest });
             Event::Input(Input::StagedOut { key, result })
         };
         self.work_on(key, "uploads its outputs", upload, quick);

@@ -18,6 +18,8 @@ const MAX_HEADER_BYTES: u64 = 1 << 20;
 /// A layer unpacks to at most so many bytes, and [`MAX_RATIO`] times its own size on top.
 const FREE_BYTES: u64 = 1 << 30;
 const MAX_RATIO: u64 = 100;
+/// The unit of a tar archive.
+const BLOCK_BYTES: u64 = 512;
 const BUFFER_BYTES: usize = 256 << 10;
 
 /// Turns an archive of `size` bytes into frames. A fault of the archive is told in the last frame.
@@ -32,8 +34,9 @@ pub fn parse(archive: impl Read, size: u64, frames: &mut impl Write) -> io::Resu
 }
 
 fn send_entries(archive: impl Read, size: u64, frames: &mut impl Write) -> Result<(), Failure> {
-    let allowance = Cell::new(MAX_HEADER_BYTES);
-    let mut archive = tar::Archive::new(Metered { source: decompressed(archive)?, allowance: &allowance });
+    let (allowance, is_behind_file) = (Cell::new(MAX_HEADER_BYTES), Cell::new(false));
+    let padded = Padded { source: decompressed(archive)?, position: 0, is_behind_file: &is_behind_file };
+    let mut archive = tar::Archive::new(Metered { source: padded, allowance: &allowance });
     let mut left = size.saturating_mul(MAX_RATIO).saturating_add(FREE_BYTES);
     for (number, entry) in (1_u64..).zip(archive.entries().map_err(Failure::Archive)?) {
         let mut entry = entry.map_err(Failure::Archive)?;
@@ -47,9 +50,17 @@ fn send_entries(archive: impl Read, size: u64, frames: &mut impl Write) -> Resul
                 allowance.set(entry.size());
                 send_file(&mut entry, change, frames)?;
             }
-            Some(change) => Frame { change: Some(change), ..Frame::default() }.write(frames)?,
-            None => {}
+            other => {
+                // A whiteout, for example, may have content.
+                if io::copy(&mut entry, &mut io::sink()).map_err(Failure::Archive)? < entry.size() {
+                    return Err(Failure::Archive(io::ErrorKind::UnexpectedEof.into()));
+                }
+                other
+                    .into_iter()
+                    .try_for_each(|change| Frame { change: Some(change), ..Frame::default() }.write(frames))?;
+            }
         }
+        is_behind_file.set(true);
         allowance.set(MAX_HEADER_BYTES);
     }
     Ok(())
@@ -78,14 +89,16 @@ fn change(entry: &tar::Entry<'_, impl Read>) -> Result<Option<Change>, Failure> 
         return Ok(Some(Change { kind: kind.into(), path, target: Vec::new() }));
     }
     let (kind, target) = match entry.header().entry_type() {
-        // Many base images have device nodes in /dev, which the sandbox's own covers.
+        // The sandbox's own /dev covers the image's.
         _ if path.is_empty() || path.starts_with(b"dev/") => return Ok(None),
-        EntryType::Fifo | EntryType::XGlobalHeader => return Ok(None),
+        // Neither devices nor pipes would work in a sandbox.
+        EntryType::Char | EntryType::Block | EntryType::Fifo | EntryType::XGlobalHeader => return Ok(None),
+        // Old archives mark a directory only by a slash.
+        EntryType::Regular if entry.path_bytes().ends_with(b"/") => (Kind::Folder, Vec::new()),
         EntryType::Directory => (Kind::Folder, Vec::new()),
         EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => (Kind::File, Vec::new()),
         EntryType::Symlink if link.len() < MAX_PATH_BYTES => (Kind::SymbolicLink, link.into_owned()),
         EntryType::Link => (Kind::HardLink, normalized(&link)?),
-        EntryType::Char | EntryType::Block => return Err(Failure::entry(&path, "it is a device node")),
         _ => return Err(Failure::entry(&path, "it is not a file, a directory or a valid link")),
     };
     Ok(Some(Change { kind: kind.into(), path, target }))
@@ -93,7 +106,7 @@ fn change(entry: &tar::Entry<'_, impl Read>) -> Result<Option<Change>, Failure> 
 
 fn send_file(entry: &mut tar::Entry<'_, impl Read>, change: Change, frames: &mut impl Write) -> Result<(), Failure> {
     let mut left = entry.size();
-    let is_executable = entry.header().mode().map_err(Failure::Archive)? & 0o111 != 0;
+    let is_executable = entry.header().mode().unwrap_or_default() & 0o111 != 0;
     let modified_seconds = u32::try_from(entry.header().mtime().unwrap_or_default()).unwrap_or(u32::MAX);
     Frame { change: Some(change), size: left, is_executable, modified_seconds, ..Frame::default() }.write(frames)?;
     loop {
@@ -104,6 +117,31 @@ fn send_file(entry: &mut tar::Entry<'_, impl Read>, change: Change, frames: &mut
         if left == 0 {
             return Ok(());
         }
+    }
+}
+
+/// Supplies the padding behind the last file where an archive ends without it, as those of `umoci insert` do. Go's reader,
+/// which other runtimes use, accepts that. An archive that ends within a header or a file is still too short.
+struct Padded<'a, R> {
+    source: R,
+    position: u64,
+    /// Set when an entry's content was read, and cleared at the end of its block.
+    is_behind_file: &'a Cell<bool>,
+}
+
+impl<R: Read> Read for Padded<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let padding = self.position.next_multiple_of(BLOCK_BYTES) - self.position;
+        if padding == 0 {
+            self.is_behind_file.set(false);
+        }
+        let mut count = self.source.read(buffer)?;
+        if count == 0 && self.is_behind_file.get() {
+            count = buffer.len().min(padding as usize);
+            buffer[..count].fill(0);
+        }
+        self.position += count as u64;
+        Ok(count)
     }
 }
 

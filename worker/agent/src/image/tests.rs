@@ -114,7 +114,7 @@ fn a_layer_reaches_nothing_outside_its_root() {
         (".wh...=", Err("`..`")),
         (".wh.=", Err("names no file")),
         ("z>OUT", Ok("")),
-        ("disk!", Err("device node")),
+        ("disk!", Ok("")),
         ("dev/disk!", Ok("")),
     ] {
         check(&layers.replace("OUT", outside.path().to_str().unwrap()), expected);
@@ -157,6 +157,20 @@ fn bombs_and_broken_archives_are_refused() {
     for (size, words) in [(1 << 40, "100 times"), (9, "not a valid tar")] {
         assert!(outcome(&[header(EntryType::Regular, size).as_bytes().into()]).unwrap_err().contains(words));
     }
+}
+
+#[test]
+fn an_archive_may_end_behind_its_last_file_but_not_within_it() {
+    let whole = archive("a=1 b=234");
+    let end = whole.iter().rposition(|byte| *byte != 0).unwrap() + 1;
+    for length in [end, end + 100, end.next_multiple_of(512), whole.len() - 512] {
+        assert_eq!(outcome(&[whole[..length].into()]).unwrap(), "a=1 b=234", "{length}");
+    }
+    // Within the content, before it, and within the header.
+    for length in [end - 1, end - 3, end - 10] {
+        assert!(outcome(&[whole[..length].into()]).unwrap_err().contains("not a valid tar"), "{length}");
+    }
+    check("a/= a/b=1", Ok("a/b=1"));
 }
 
 #[test]

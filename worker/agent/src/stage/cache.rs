@@ -229,9 +229,10 @@ impl Claim<'_> {
         }
     }
 
-    /// Moves a complete download into the cache; returns its path.
+    /// Moves a complete download into the cache, read-only and with its execute bits; returns its path.
     pub fn keep(&mut self, file: &File, size: u64) -> io::Result<PathBuf> {
-        file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o444))?;
+        let mode = 0o444 | (file.metadata()?.mode() & 0o111);
+        file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(mode))?;
         file.set_times(FileTimes::new().set_modified(stamp()).set_accessed(SystemTime::now()))?;
         fs::rename(self.partial(), self.path())?;
         self.fetching = false;

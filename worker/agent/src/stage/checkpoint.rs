@@ -7,6 +7,7 @@
 //! number. A zombie can therefore neither replace nor hide a successor's checkpoint.
 
 use std::{
+    collections::HashMap,
     fs,
     io::{self, Seek},
     path::{Path, PathBuf},
@@ -111,7 +112,7 @@ impl Checkpoints {
             self.stage.put_object(&object.to_string(), first.into()).await?;
             drop(permit);
         } else {
-            let upload = self.stage.begin_upload(&object, None).await?;
+            let upload = self.stage.begin_upload(&object, HashMap::new()).await?;
             let mut parts = vec![upload.send(0, first.into()).await?];
             drop(permit);
             parts.extend(self.send_rest(&upload, snapshot, user).await?);

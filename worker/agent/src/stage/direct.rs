@@ -1,5 +1,7 @@
 //! The requests that staging makes for each object, as first tries (see [`millgrid_aws::direct`]). `None` leaves one to the SDK.
 
+use std::collections::HashMap;
+
 use aws_sdk_s3::{config::http::HttpResponse, primitives::ByteStream};
 use aws_smithy_xml::{
     decode::{Document, try_data},
@@ -10,7 +12,7 @@ use millgrid_aws::direct::{Direct, Request};
 use proto::v1;
 use tokio::time::timeout;
 
-use super::{ATTEMPT_TIMEOUT, Stage, UploadLabels, object::ObjectUrl, upload::base64};
+use super::{ATTEMPT_TIMEOUT, Stage, object::ObjectUrl, publish::Completed, upload::base64};
 
 const CRC: &str = "x-amz-checksum-crc32c";
 const OF_THE_WHOLE: (&str, &str) = ("x-amz-checksum-type", "FULL_OBJECT");
@@ -30,9 +32,8 @@ impl Stage {
     }
 
     /// `CreateMultipartUpload`; returns the upload's id.
-    pub(super) async fn try_begin(&self, object: &ObjectUrl, labels: Option<&UploadLabels>) -> Option<String> {
-        let metadata = labels.into_iter().flat_map(UploadLabels::metadata);
-        let metadata: Vec<_> = metadata.map(|(name, value)| (format!("x-amz-meta-{name}"), value)).collect();
+    pub(super) async fn try_begin(&self, object: &ObjectUrl, metadata: &HashMap<String, String>) -> Option<String> {
+        let metadata: Vec<_> = metadata.iter().map(|(name, value)| (format!("x-amz-meta-{name}"), value)).collect();
         let mut headers = vec![("x-amz-checksum-algorithm", "CRC32C"), OF_THE_WHOLE];
         headers.extend(metadata.iter().map(|(name, value)| (name.as_str(), value.as_str())));
         let (ObjectUrl { bucket, key }, query) = (object, &[("uploads", "")]);
@@ -56,20 +57,22 @@ impl Stage {
         response.headers().get("etag").map(str::to_owned)
     }
 
-    /// `CompleteMultipartUpload`; returns the object's ETag.
-    pub(super) async fn try_complete(&self, entry: &v1::ManifestEntry) -> Option<String> {
+    /// `CompleteMultipartUpload`.
+    pub(super) async fn try_complete(&self, entry: &v1::ManifestEntry) -> Option<Completed> {
         let v1::ManifestEntry { bucket, key, upload_id, .. } = entry;
         let (checksum, body) = (base64(entry.checksum), part_list(&entry.part_etags).into());
         let headers = &[(CRC, checksum.as_str()), OF_THE_WHOLE, ("content-type", "application/xml")];
         let request = Request { method: "POST", bucket, key, query: &[("uploadId", upload_id)], headers, body };
-        field(self.try_once(request).await?, "CompleteMultipartUploadResult", "ETag").await
+        let response = self.try_once(request).await?;
+        let version = response.headers().get("x-amz-version-id").map(str::to_owned);
+        Some(Completed::now(field(response, "CompleteMultipartUploadResult", "ETag").await?, version))
     }
 
     async fn try_once(&self, request: Request<'_>) -> Option<HttpResponse> {
-        let client = self.client().await;
-        // First tries are signed with the worker's credentials, so they may stand in for its own client alone.
-        self.inner.client.get().filter(|own| std::ptr::eq(*own, client))?;
-        let connect = || Box::pin(Direct::new(self.inner.access.clone(), client.clone()));
+        let buckets = self.buckets().await;
+        // First tries are signed with the worker's credentials and for its region.
+        self.inner.buckets.get().filter(|own| std::ptr::eq(*own, buckets) && own.is_at_home(request.bucket))?;
+        let connect = || Box::pin(Direct::new(self.inner.access.clone(), buckets.home().clone()));
         let direct = self.inner.direct.get_or_init(connect).await;
         let _permit = self.inner.requests.acquire().await.expect("the semaphore is never closed");
         direct.send(request).await

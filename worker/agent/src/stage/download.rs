@@ -1,19 +1,20 @@
 //! Downloads one object into the cache: its parts side by side, then its checksum.
 
 use std::{
-    fs::File,
+    fs::{File, Permissions},
     io::{self, Read},
     ops::Range,
-    os::unix::fs::FileExt,
+    os::unix::fs::{FileExt, PermissionsExt},
     path::PathBuf,
     sync::Arc,
 };
 
-use aws_sdk_s3::{primitives::ByteStream, types::ChecksumMode};
+use aws_sdk_s3::{Client, config::http::HttpResponse, primitives::ByteStream, types::ChecksumMode};
 use aws_smithy_checksums::ChecksumAlgorithm;
 use bytes::Bytes;
 use crc_fast::Digest;
 use futures::{StreamExt, TryStreamExt, stream};
+use millgrid_aws::objects::{EXECUTABLE, is_executable};
 use rustix::fs::{FallocateFlags, fallocate};
 use tokio::{sync::Mutex, time::timeout};
 
@@ -42,6 +43,8 @@ pub(super) struct Head {
     pub etag: String,
     /// The object's checksum; absent where S3 has none, and in a list.
     pub checksum: Option<Checksum>,
+    /// Whether the object is marked as executable; false in a list, which has no metadata.
+    pub executable: bool,
 }
 
 /// A part on its way into the file.
@@ -75,8 +78,8 @@ impl Stage {
         listed: Option<Head>,
     ) -> Result<(Claim<'_>, PathBuf), StageFailure> {
         let (url, is_counted) = (object.to_string(), listed.is_some());
-        // The answer to a ranged read has no checksum.
-        let mut listed = listed.filter(|head| head.size <= PART_LEN);
+        // The answer to a ranged read has no checksum, and an empty object needs no read that would show its metadata.
+        let mut listed = listed.filter(|head| (1..=PART_LEN).contains(&head.size));
         let mut tries = 0;
         loop {
             tries += 1;
@@ -88,7 +91,9 @@ impl Stage {
             if !is_counted && tries == 1 {
                 progress::expect(head.size);
             }
-            let mut claim = self.inner.cache.claim(&object.bucket, &object.key, &head.etag).await;
+            // All links to a cached file share its mode, and an ETag doesn't cover the metadata.
+            let version = if head.executable { &format!("{} executable", head.etag) } else { &head.etag };
+            let mut claim = self.inner.cache.claim(&object.bucket, &object.key, version).await;
             if let Some(file) = claim.file() {
                 // The right to list an object is not the right to read it: S3 is asked before the cache gives it out.
                 if is_listed {
@@ -98,6 +103,10 @@ impl Stage {
                 return Ok((claim, file));
             }
             let file = Arc::new(claim.create(head.size).map_err(|error| StageFailure::of_disk(&url, &error))?);
+            if head.executable {
+                let marked = file.set_permissions(Permissions::from_mode(0o711));
+                marked.map_err(|error| StageFailure::of_disk(&url, &error))?;
+            }
             match self.fill(object, &head, &file).await {
                 Ok(()) => {
                     let path = claim.keep(&file, head.size).map_err(|error| StageFailure::of_disk(&url, &error))?;
@@ -134,30 +143,16 @@ impl Stage {
             && let Some(Ok(size)) = response.headers().get("content-length").map(str::parse)
             && let Some(etag) = response.headers().get("etag")
         {
-            return Ok(Head { size, etag: etag.to_owned(), checksum: Checksum::of_response(&response) });
+            let (checksum, executable) = (Checksum::of_response(&response), marks_executable(&response));
+            return Ok(Head { size, etag: etag.to_owned(), checksum, executable });
         }
-        let url = object.to_string();
-        let request = self
-            .client()
-            .await
-            .head_object()
-            .bucket(&object.bucket)
-            .key(&object.key)
-            .set_if_match(etag.map(str::to_owned))
-            .checksum_mode(ChecksumMode::Enabled);
-        let mut answer = self.ask(|| request.clone().send()).await;
-        if answer.as_ref().is_err_and(|error| error.raw_response().is_some_and(|raw| raw.status().as_u16() == 400)) {
-            // The answer to a HEAD has no body. Only a GET tells an expired token, which passes, from a bad request.
-            let probe = self.client().await.get_object().bucket(&object.bucket).key(&object.key).range("bytes=0-0");
-            drop(Box::pin(self.ask(|| probe.clone().send())).await);
-            answer = self.ask(|| request.clone().send()).await;
-        }
-        let output = answer.map_err(|error| StageFailure::of_request(&url, &error))?;
+        let output = Box::pin(self.head_object(object, etag, Some(ChecksumMode::Enabled))).await?;
         let size = output.content_length().and_then(|size| u64::try_from(size).ok());
         let (Some(size), Some(etag)) = (size, output.e_tag()) else {
-            return Err(StageFailure::transient(&url, "S3 returned no size or no ETag"));
+            return Err(StageFailure::transient(&object.to_string(), "S3 returned no size or no ETag"));
         };
-        Ok(Head { size, etag: etag.to_owned(), checksum: Checksum::of_head(&output) })
+        let (checksum, executable) = (Checksum::of_head(&output), is_executable(output.metadata()));
+        Ok(Head { size, etag: etag.to_owned(), checksum, executable })
     }
 
     /// Fetches all parts into the file, and checks the whole.
@@ -219,17 +214,37 @@ impl Stage {
         let asks_checksum = part.checksum.is_none() && part.missing == (0..head.size);
         let direct = self.try_read("GET", object, Some(&head.etag), (!asks_checksum).then_some(&range));
         if let Some(response) = direct.await {
+            if marks_executable(&response) != head.executable {
+                return Err(Broken::Changed);
+            }
             if asks_checksum {
                 part.checksum = Checksum::of_response(&response);
             }
             return Ok(ByteStream::new(response.into_body()));
         }
-        let request = self.client().await.get_object().bucket(&object.bucket).key(&object.key).if_match(&head.etag);
-        let request = if asks_checksum { request.checksum_mode(ChecksumMode::Enabled) } else { request.range(range) };
-        let output = self.ask(|| request.clone().send()).await.map_err(|error| match trouble(&error) {
-            Trouble::Changed => Broken::Changed,
-            _ => Broken::Failed(StageFailure::of_request(&object.to_string(), &error)),
-        })?;
+        let request = |client: Client| {
+            let request = client.get_object().bucket(&object.bucket).key(&object.key).if_match(&head.etag);
+            let request =
+                if asks_checksum { request.checksum_mode(ChecksumMode::Enabled) } else { request.range(&range) };
+            request.send()
+        };
+        let mut backoff = None;
+        let output = loop {
+            let error = match self.ask_to_read(&object.bucket, request).await {
+                Ok(output) => break output,
+                Err(error) if trouble(&error) == Trouble::Changed => return Err(Broken::Changed),
+                Err(error) => error,
+            };
+            let failure = Box::pin(self.read_failure(object, &error)).await;
+            // A denial that can pass is waited for like an outage.
+            let can_pass = failure.retryable && trouble(&error) == Trouble::Denied;
+            if !can_pass || !backoff.get_or_insert_with(Backoff::start).wait(failure.detail.clone()).await {
+                return Err(Broken::Failed(failure));
+            }
+        };
+        if is_executable(output.metadata()) != head.executable {
+            return Err(Broken::Changed);
+        }
         if asks_checksum {
             part.checksum = Checksum::of_get(&output);
         }
@@ -288,9 +303,13 @@ impl Part {
 }
 
 enum Broken {
-    /// The object was replaced during the download.
+    /// The object isn't as its head says: it was replaced, or the head is from a list and the object is executable.
     Changed,
     Failed(StageFailure),
+}
+
+fn marks_executable(response: &HttpResponse) -> bool {
+    response.headers().get(format!("x-amz-meta-{EXECUTABLE}")) == Some("true")
 }
 
 pub(super) fn digest(file: &File, algorithm: ChecksumAlgorithm) -> io::Result<Vec<u8>> {

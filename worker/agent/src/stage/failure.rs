@@ -6,7 +6,7 @@ use aws_sdk_s3::{
     config::http::HttpResponse,
     error::{ProvideErrorMetadata, SdkError},
 };
-use millgrid_aws::root_cause;
+use millgrid_aws::{objects::Denial, root_cause};
 
 /// A failure of staging.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -68,7 +68,7 @@ impl StageFailure {
                 StageFailure::permanent(url, "the upload was aborted on S3")
             }
             Trouble::Missing => StageFailure::permanent(url, "no such key"),
-            Trouble::Denied => StageFailure::permanent(url, "access denied"),
+            Trouble::Denied => StageFailure::permanent(url, Denial::of(error)),
             Trouble::Changed => StageFailure::permanent(url, "the object has been replaced"),
             Trouble::Transient => StageFailure::transient(url, describe(error)),
             Trouble::Refused => StageFailure::permanent(url, describe(error)),
@@ -91,6 +91,14 @@ pub(super) fn trouble<E: ProvideErrorMetadata + Error + 'static>(error: &SdkErro
         Some("ExpiredToken" | "TokenRefreshRequired" | "RequestTimeTooSkewed" | "OperationAborted") => {
             return Trouble::Transient;
         }
+        // S3 passes on the errors of KMS with the status 400.
+        Some(
+            "KMS.ThrottlingException"
+            | "KMS.KMSInternalException"
+            | "KMS.DependencyTimeoutException"
+            | "KMS.KeyUnavailableException",
+        ) => return Trouble::Transient,
+        Some("KMS.AccessDeniedException") => return Trouble::Denied,
         _ => {}
     }
     match answer.raw().status().as_u16() {

@@ -27,6 +27,7 @@ impl Stage {
             entries: Vec::new(),
             hash: hash.as_bytes().to_vec().into(),
             entry_count: manifest.entries.len() as u32,
+            key_fingerprints: proto::outputs::sample_fingerprints(&manifest.entries),
             ..v1::Manifest::default()
         })
     }

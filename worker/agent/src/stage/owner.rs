@@ -12,6 +12,7 @@ use aws_sdk_s3::{
     Client,
     config::{Credentials, IdentityCache, ProvideCredentials},
 };
+use millgrid_aws::buckets::Buckets;
 use proto::{
     folders::Use,
     inside::{ATTEMPT_HEADER, attempt_text},
@@ -35,7 +36,7 @@ pub(super) struct Owner {
     folders: Arc<Folders>,
     /// The source of credentials; absent where the grid hands out no credentials.
     source: Option<Source>,
-    client: OnceLock<Client>,
+    buckets: OnceLock<Buckets>,
 }
 
 /// Asks for folders and credentials in the name of an attempt, also in the middle of a transfer of hours.
@@ -62,14 +63,15 @@ impl Stage {
         let answers = Arc::clone(&self.inner.folders);
         let source = Source { grid: Arc::clone(grid), answers, session: grounds.session, attempt };
         let folders = source.folders().await?;
-        let owner = Owner { source: folders.credentials.is_some().then_some(source), folders, client: OnceLock::new() };
+        let owner =
+            Owner { source: folders.credentials.is_some().then_some(source), folders, buckets: OnceLock::new() };
         Ok(Stage { owner: Some(Arc::new(owner)), ..self.clone() })
     }
 
     /// The stage of an owner with these folders, and with the worker's credentials.
     #[cfg(test)]
     pub(super) fn within(&self, folders: Folders) -> Stage {
-        let owner = Owner { folders: Arc::new(folders), source: None, client: OnceLock::new() };
+        let owner = Owner { folders: Arc::new(folders), source: None, buckets: OnceLock::new() };
         Stage { owner: Some(Arc::new(owner)), ..self.clone() }
     }
 
@@ -85,13 +87,13 @@ impl Stage {
 }
 
 impl Owner {
-    /// The worker's client with the owner's credentials, where the grid hands some out. Both share their connections.
-    pub fn client<'a>(&'a self, own: &'a Client) -> &'a Client {
+    /// The worker's clients with the owner's credentials, where the grid hands some out. Both share their connections.
+    pub fn buckets<'a>(&'a self, own: &'a Buckets) -> &'a Buckets {
         let Some(source) = &self.source else { return own };
-        self.client.get_or_init(|| {
+        self.buckets.get_or_init(|| {
             // The SDK's cache would keep an entry for every attempt, for ever.
-            let config = own.config().to_builder().identity_cache(IdentityCache::no_cache());
-            Client::from_conf(config.credentials_provider(source.clone()).build())
+            let config = own.home().config().to_builder().identity_cache(IdentityCache::no_cache());
+            own.with_client(Client::from_conf(config.credentials_provider(source.clone()).build()))
         })
     }
 }

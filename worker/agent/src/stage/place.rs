@@ -3,7 +3,7 @@
 use std::{
     fs::{self, File},
     io,
-    os::fd::OwnedFd,
+    os::{fd::OwnedFd, unix::fs::MetadataExt},
     path::Path,
     sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
@@ -14,7 +14,7 @@ use worker_core::outputs::parts;
 use crate::files;
 
 /// Inputs are read-only: without reflinks they are hard links to the cache's files.
-const INPUT_MODE: Mode = Mode::from_raw_mode(0o444);
+const INPUT_MODE: u32 = 0o444;
 
 /// Places cached files, and remembers whether the file system shares blocks: each try costs a file that is made and deleted.
 #[derive(Default)]
@@ -69,7 +69,8 @@ fn put(source: &Path, folder: &OwnedFd, name: &str) -> io::Result<Way> {
     let temporary = format!(".{}.staging", blake3::hash(name.as_bytes()));
     remove(folder, &temporary)?;
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-    let mut to = File::from(openat(folder, &temporary, flags, INPUT_MODE)?);
+    let mode = Mode::from_raw_mode(INPUT_MODE | (from.metadata()?.mode() & 0o111));
+    let mut to = File::from(openat(folder, &temporary, flags, mode)?);
     if rustix::fs::ioctl_ficlone(&to, &from).is_ok() {
         renameat(folder, &temporary, folder, name)?;
         return Ok(Way::Reflink);

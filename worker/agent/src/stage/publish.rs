@@ -1,6 +1,8 @@
 //! Making outputs visible.
 
-use aws_sdk_s3::{error::ProvideErrorMetadata, types::ChecksumType};
+use std::time::SystemTime;
+
+use aws_sdk_s3::{Client, error::ProvideErrorMetadata, types::ChecksumType};
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::{folders::Use, v1};
 
@@ -14,6 +16,21 @@ use crate::outage::{self, Limit};
 
 /// Errors of a completion that mean damaged parts, so that the upload of another attempt can succeed.
 const UPLOAD_ERRORS: [&str; 2] = ["InvalidPart", "BadDigest"];
+
+/// An upload that has become an object.
+pub(super) struct Completed {
+    pub etag: String,
+    /// The version's id, in a bucket with versioning.
+    pub version: Option<String>,
+    pub time: SystemTime,
+}
+
+impl Completed {
+    pub fn now(etag: String, version: Option<String>) -> Self {
+        // A bucket whose versioning is suspended names every new version `null`.
+        Self { etag, version: version.filter(|version| version != "null"), time: SystemTime::now() }
+    }
+}
 
 impl Stage {
     /// Completes the uploads of an accepted attempt, perhaps another worker's, perhaps for the second time.
@@ -66,26 +83,38 @@ impl Stage {
         if entry.upload_id.is_empty() {
             return self.check_recorded(entry).await;
         }
-        if let Some(etag) = self.try_complete(entry).await {
-            return Ok(etag);
+        match self.complete_upload(entry, labels).await? {
+            Completed { etag, version: None, .. } => Ok(etag),
+            completed => Box::pin(self.make_current(entry, completed, labels)).await,
+        }
+    }
+
+    pub(super) async fn complete_upload(
+        &self,
+        entry: &v1::ManifestEntry,
+        labels: &UploadLabels,
+    ) -> Result<Completed, StageFailure> {
+        if let Some(completed) = self.try_complete(entry).await {
+            return Ok(completed);
         }
         let object = ObjectUrl { bucket: entry.bucket.clone(), key: entry.key.clone() };
-        let request = self
-            .client()
-            .await
-            .complete_multipart_upload()
-            .bucket(&object.bucket)
-            .key(&object.key)
-            .upload_id(&entry.upload_id)
-            .checksum_crc32_c(base64(entry.checksum))
-            .checksum_type(ChecksumType::FullObject)
-            .multipart_upload(completed(entry.part_etags.iter()));
-        let error = match self.ask(|| request.clone().send()).await {
-            Ok(output) => return Ok(output.e_tag().unwrap_or_default().to_owned()),
+        let request = |client: Client| {
+            client
+                .complete_multipart_upload()
+                .bucket(&object.bucket)
+                .key(&object.key)
+                .upload_id(&entry.upload_id)
+                .checksum_crc32_c(base64(entry.checksum))
+                .checksum_type(ChecksumType::FullObject)
+                .multipart_upload(completed(entry.part_etags.iter()))
+                .send()
+        };
+        let error = match self.ask(&object.bucket, request).await {
+            Ok(output) => return Ok(Completed::now(output.e_tag.unwrap_or_default(), output.version_id)),
             Err(error) => error,
         };
         if let Some(etag) = Box::pin(self.completed_before(&object, labels)).await {
-            return Ok(etag);
+            return Ok(Completed::now(etag, None));
         }
         let failure =
             StageFailure::permanent(&object.to_string(), format!("cannot be completed: {}", describe(&error)));
@@ -96,14 +125,13 @@ impl Stage {
 
     /// The ETag of the object at this key, if it is the one that the upload was to become.
     async fn completed_before(&self, object: &ObjectUrl, labels: &UploadLabels) -> Option<String> {
-        let request = self.client().await.head_object().bucket(&object.bucket).key(&object.key);
-        let output = self.ask(|| request.clone().send()).await.ok()?;
+        let output = self.head_object(object, None, None).await.ok()?;
         labels.are_in(output.metadata()?).then(|| output.e_tag().unwrap_or_default().to_owned())
     }
 }
 
 impl UploadLabels {
-    fn are_in(&self, found: &std::collections::HashMap<String, String>) -> bool {
+    pub(super) fn are_in(&self, found: &std::collections::HashMap<String, String>) -> bool {
         self.metadata().iter().all(|(name, value)| found.get(name) == Some(value))
     }
 }

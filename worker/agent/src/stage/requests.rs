@@ -6,6 +6,7 @@ use std::{
 };
 
 use aws_sdk_s3::{
+    Client,
     config::http::HttpResponse,
     error::{ProvideErrorMetadata, SdkError},
 };
@@ -36,9 +37,28 @@ impl Stage {
         self.inner.requests.acquire().await.expect("the semaphore is never closed")
     }
 
-    /// Sends a request, and retries it while S3 is away. A throttled request keeps its turn while it pauses, so that the
-    /// whole worker slows down.
-    pub(super) async fn ask<T, E, F>(&self, request: impl Fn() -> F) -> F::Output
+    /// Sends a request to a bucket, and retries it while S3 is away.
+    pub(super) async fn ask<T, E, F>(&self, bucket: &str, request: impl Fn(Client) -> F) -> F::Output
+    where
+        E: ProvideErrorMetadata + Error + 'static,
+        F: Future<Output = Result<T, SdkError<E, HttpResponse>>>,
+    {
+        let buckets = self.buckets().await;
+        self.retry(|| buckets.send(bucket, &request)).await
+    }
+
+    /// Like [`Self::ask`], for a request that only reads, which a public bucket also takes unsigned.
+    pub(super) async fn ask_to_read<T, E, F>(&self, bucket: &str, request: impl Fn(Client) -> F) -> F::Output
+    where
+        E: ProvideErrorMetadata + Error + 'static,
+        F: Future<Output = Result<T, SdkError<E, HttpResponse>>>,
+    {
+        let buckets = self.buckets().await;
+        self.retry(|| buckets.read(bucket, &request)).await
+    }
+
+    /// A throttled request keeps its turn while it pauses, so that the whole worker slows down.
+    async fn retry<T, E, F>(&self, request: impl Fn() -> F) -> F::Output
     where
         E: ProvideErrorMetadata + Error + 'static,
         F: Future<Output = Result<T, SdkError<E, HttpResponse>>>,
@@ -48,7 +68,7 @@ impl Stage {
         let send = || async {
             keep(None);
             let turn = self.turn().await;
-            let answer = request().await;
+            let answer = Box::pin(request()).await;
             keep(answer.as_ref().is_err_and(is_throttled).then_some(turn));
             answer
         };
@@ -58,10 +78,11 @@ impl Stage {
     /// Reads an object of the grid's own that has at most `max_bytes`, and retries while S3 is away.
     pub(super) async fn get_object(&self, url: &str, max_bytes: usize) -> Result<Bytes, StageFailure> {
         let ObjectUrl { bucket, key } = ObjectUrl::parse(url)?;
-        let request = self.own_client().await.get_object().bucket(bucket).key(key);
+        let request = |client: Client| client.get_object().bucket(&bucket).key(&key).send();
         let read = || async {
             let _turn = self.turn().await;
-            let mut body = request.clone().send().await.map_err(|error| StageFailure::of_request(url, &error))?.body;
+            let answer = self.own_buckets().await.send(&bucket, request).await;
+            let mut body = answer.map_err(|error| StageFailure::of_request(url, &error))?.body;
             let mut content = BytesMut::new();
             loop {
                 let more = timeout(SILENCE, body.try_next()).await.map_err(|_| StageFailure::of_silence(url))?;
@@ -85,18 +106,23 @@ impl Stage {
     /// Like `list`, with size and ETag where the list has both.
     pub(super) async fn list_with_heads(&self, url: &str) -> Result<Vec<(ObjectUrl, Option<Head>)>, StageFailure> {
         let ObjectUrl { bucket, key } = ObjectUrl::parse(url)?;
-        let mut request = self.client().await.list_objects_v2().bucket(&bucket).prefix(key);
-        let mut objects = Vec::new();
+        let (mut objects, mut token) = (Vec::new(), None);
         while objects.len() < MAX_LISTED {
+            let request = |client: Client| {
+                client.list_objects_v2().bucket(&bucket).prefix(&key).set_continuation_token(token.clone()).send()
+            };
             let page =
-                self.ask(|| request.clone().send()).await.map_err(|error| StageFailure::of_request(url, &error))?;
+                self.ask_to_read(&bucket, request).await.map_err(|error| StageFailure::of_request(url, &error))?;
             objects.extend(page.contents.into_iter().flatten().filter_map(|object| {
                 let size = object.size.and_then(|size| u64::try_from(size).ok());
-                let head = size.zip(object.e_tag).map(|(size, etag)| Head { size, etag, checksum: None });
+                let head =
+                    size.zip(object.e_tag).map(|(size, etag)| Head { size, etag, checksum: None, executable: false });
                 Some((ObjectUrl { bucket: bucket.clone(), key: object.key? }, head))
             }));
-            let Some(token) = page.next_continuation_token else { return Ok(objects) };
-            request = request.continuation_token(token);
+            token = page.next_continuation_token;
+            if token.is_none() {
+                return Ok(objects);
+            }
         }
         Err(StageFailure::permanent(url, format!("more than {MAX_LISTED} objects; use a longer prefix")))
     }
@@ -104,8 +130,8 @@ impl Stage {
     /// Deletes objects of the grid's own.
     pub(super) async fn delete(&self, objects: Vec<ObjectUrl>) -> Result<(), StageFailure> {
         let delete = |object: ObjectUrl| async move {
-            let request = self.own_client().await.delete_object().bucket(&object.bucket).key(&object.key);
-            let deleted = self.ask(|| request.clone().send()).await;
+            let request = |client: Client| client.delete_object().bucket(&object.bucket).key(&object.key).send();
+            let deleted = self.as_worker().ask(&object.bucket, request).await;
             deleted.map(drop).map_err(|error| StageFailure::of_request(&object.to_string(), &error))
         };
         stream::iter(objects).map(delete).buffer_unordered(MAX_REQUESTS).try_collect().await

@@ -4,14 +4,16 @@ use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use aws_sdk_s3::{operation::head_object::HeadObjectOutput, primitives::DateTime};
 use futures::{StreamExt, TryStreamExt, stream};
+use millgrid_aws::objects::is_executable;
 use prost::Message;
 use proto::{
     folders::Use,
-    v1::{Manifest, ManifestEntry, Output},
+    v1::{Manifest, ManifestEntry},
 };
-use worker_core::outputs::Glob;
 
-use super::{MAX_REQUESTS, ResolvedInput, Stage, StageFailure, UploadLabels, object::ObjectUrl};
+use super::{
+    MAX_REQUESTS, ResolvedInput, ResolvedOutput, Stage, StageFailure, UploadLabels, object::ObjectUrl, upload::Original,
+};
 
 /// A longer record is neither written nor read.
 const RECORD_BYTES: usize = 16 << 20;
@@ -29,6 +31,8 @@ pub struct InputVersion {
     pub source: String,
     /// The ETag; empty for a file from the web, whose address holds its checksum.
     pub etag: String,
+    /// Whether the object is marked as executable.
+    pub executable: bool,
     /// Time and version id: they tell when an object was replaced and put back.
     pub written: (Option<DateTime>, Option<String>),
 }
@@ -82,7 +86,8 @@ impl Stage {
         object.check_free(grid_prefix)?;
         let (etag, head) = self.inspect(&object, pinned.as_deref()).await?;
         let source = if pinned.is_some() { String::new() } else { source };
-        Ok(InputVersion { path, source, etag, written: (head.last_modified, head.version_id) })
+        let executable = is_executable(head.metadata());
+        Ok(InputVersion { path, source, etag, executable, written: (head.last_modified, head.version_id) })
     }
 
     /// The ETag and the head of an object; fails unless the owner may read it and it has the `expected` ETag.
@@ -93,8 +98,7 @@ impl Stage {
     ) -> Result<(String, HeadObjectOutput), StageFailure> {
         self.check_folder(Use::Read, object)?;
         let url = object.to_string();
-        let request = self.client().await.head_object().bucket(&object.bucket).key(&object.key);
-        let head = self.ask(|| request.clone().send()).await.map_err(|error| StageFailure::of_request(&url, &error))?;
+        let head = Box::pin(self.head_object(object, None, None)).await?;
         let etag = head.e_tag.clone().ok_or_else(|| StageFailure::transient(&url, "S3 returned no ETag"))?;
         if expected.is_some_and(|expected| expected.trim_matches('"') != etag.trim_matches('"')) {
             return Err(StageFailure::permanent(&url, "the object has been replaced"));
@@ -104,33 +108,57 @@ impl Stage {
 
     /// The ETag of a recorded object that is still as it was published. After a failure another attempt can run the task.
     pub(super) async fn check_recorded(&self, entry: &ManifestEntry) -> Result<String, StageFailure> {
-        let found = self.inspect(&address(entry), Some(entry.part_etags.first().map_or("", String::as_str))).await;
+        let found = self.inspect_recorded(entry).await;
         found.map(|(etag, _)| etag).map_err(|failure| StageFailure { retryable: true, ..failure })
     }
 
+    async fn inspect_recorded(&self, entry: &ManifestEntry) -> Result<(String, HeadObjectOutput), StageFailure> {
+        self.inspect(&address(entry), Some(entry.part_etags.first().map_or("", String::as_str))).await
+    }
+
     /// A manifest that gives a task the outputs recorded under `key`. Objects that belong at other keys now are copied, and
-    /// appear like any upload when the attempt was accepted. A failure says why the task has to run.
+    /// appear like any upload when the attempt was accepted. `None`: there is no record. A failure says why the task has
+    /// to run although there may be one.
     pub async fn recall(
         &self,
         key: &[u8],
-        outputs: &[Output],
+        outputs: &[ResolvedOutput],
+        labels: &UploadLabels,
+        grid_prefix: &str,
+    ) -> Result<Option<Manifest>, StageFailure> {
+        let record: Record = self.read_record(&record_url(key, grid_prefix)?).await?;
+        if record.objects.is_empty() || record.job == 0 {
+            return Ok(None);
+        }
+        if record.job == labels.job {
+            return Err(StageFailure::permanent("the recorded outputs are this job's own", "a retry runs again"));
+        }
+        let copied = self.copy_recorded(&record, outputs, labels, grid_prefix).await;
+        let manifest = copied.map_err(|failure| StageFailure {
+            detail: format!("the outputs of job {} can't be used: {failure}", record.job),
+            ..failure
+        })?;
+        Ok(Some(Manifest { reuse_key: key.to_vec().into(), reused_job_id: record.job, ..manifest }))
+    }
+
+    async fn copy_recorded(
+        &self,
+        record: &Record,
+        outputs: &[ResolvedOutput],
         labels: &UploadLabels,
         grid_prefix: &str,
     ) -> Result<Manifest, StageFailure> {
-        let record = self.read_record(&record_url(key, grid_prefix)?).await?;
-        // A retry of the job that made the record is meant to run again.
-        if record.objects.is_empty() || [0, labels.job].contains(&record.job) {
-            return Err(StageFailure::permanent("reuse", "no other job has left outputs"));
-        }
         let targets = targets(&record.objects, outputs, grid_prefix)?;
-        let checks = stream::iter(targets)
-            .map(|(entry, target)| async move { self.check_recorded(&entry).await.map(|etag| (entry, etag, target)) });
+        let checks = stream::iter(targets).map(|(entry, target)| async move {
+            let (etag, head) = self.inspect_recorded(&entry).await?;
+            Ok::<_, StageFailure>((entry, etag, is_executable(head.metadata()), target))
+        });
         let checked: Vec<_> = checks.buffered(MAX_REQUESTS).try_collect().await?;
-        let copies = stream::iter(checked).map(|(entry, etag, target)| async move {
-            match address(&entry) == target {
-                true => Ok(ManifestEntry { upload_id: String::new(), ..entry }),
-                false => self.upload_copy(&entry, &etag, target, labels).await,
+        let copies = stream::iter(checked).map(|(entry, etag, executable, target)| async move {
+            if address(&entry) == target {
+                return Ok(ManifestEntry { upload_id: String::new(), ..entry });
             }
+            self.upload_copy(Original { entry: &entry, etag: &etag, version: None, executable }, target, labels).await
         });
         let mut entries = Vec::new();
         let copied = copies.buffered(MAX_REQUESTS).map_ok(|entry| entries.push(entry)).try_collect().await;
@@ -145,11 +173,17 @@ impl Stage {
             let abort = |entry: ManifestEntry| async move { self.abort(&address(&entry), &entry.upload_id).await };
             stream::iter(entries).for_each_concurrent(MAX_REQUESTS, abort).await;
         }
-        Ok(Manifest { reuse_key: key.to_vec().into(), reused_job_id: record.job, ..stored? })
+        stored
     }
 
-    async fn read_record(&self, url: &str) -> Result<Record, StageFailure> {
-        Record::decode(self.get_object(url, RECORD_BYTES).await?).map_err(|error| StageFailure::permanent(url, error))
+    /// Reads a record; one that is missing or damaged is empty. Workers may not list the records, so S3 may answer 403
+    /// for a missing one.
+    pub async fn read_record<T: Message + Default>(&self, url: &str) -> Result<T, StageFailure> {
+        match self.get_object(url, RECORD_BYTES).await {
+            Ok(encoded) => Ok(T::decode(encoded).unwrap_or_default()),
+            Err(failure) if failure.retryable => Err(failure),
+            Err(_) => Ok(T::default()),
+        }
     }
 
     /// Records the outputs that a task has made and published with these `etags`. Voids a record whose outputs could not be
@@ -190,20 +224,20 @@ impl Stage {
 /// Each recorded object with the place that `outputs` give its file.
 fn targets(
     objects: &[ManifestEntry],
-    outputs: &[Output],
+    outputs: &[ResolvedOutput],
     grid_prefix: &str,
 ) -> Result<Vec<(ManifestEntry, ObjectUrl)>, StageFailure> {
     let files: BTreeMap<&str, &ManifestEntry> = objects.iter().map(|entry| (entry.path.as_str(), entry)).collect();
     let mut targets = BTreeMap::new();
     for output in outputs {
-        let glob = Glob::parse(&output.glob).map_err(|what| StageFailure::permanent(&output.glob, what))?;
+        let glob = output.parse_glob()?;
         for (path, entry) in files.iter().filter(|(path, _)| glob.names(Path::new(path))) {
             let mut target = ObjectUrl::parse(&output.prefix)?;
             target.key.push_str(path.strip_prefix(glob.folder()).unwrap_or(path));
             target.check_free(grid_prefix)?;
             address(entry).check_free(grid_prefix)?;
-            if targets.insert(target.to_string(), ((*entry).clone(), target)).is_some() || targets.len() > objects.len()
-            {
+            let other = targets.insert(target.to_string(), ((*entry).clone(), target));
+            if other.is_some_and(|(other, _)| other.path != *path) || targets.len() > objects.len() {
                 return Err(StageFailure::permanent(path, "has no key of its own among the outputs"));
             }
         }

@@ -5,6 +5,8 @@
 
 use std::{
     collections::{HashMap, hash_map::Entry},
+    fs::Metadata,
+    os::unix::fs::MetadataExt,
     path::Path,
 };
 
@@ -26,6 +28,8 @@ pub(super) struct Selected {
     pub object: ObjectUrl,
     /// The file's size when it was found, in bytes.
     pub size: u64,
+    /// Whether the object is to be marked as executable.
+    pub executable: bool,
 }
 
 /// Whether it is clear without a walk that there are no outputs, and that this is fine.
@@ -39,28 +43,31 @@ pub(super) fn leaves_nothing(directory: &Path, outputs: &[ResolvedOutput]) -> bo
 
 /// All outputs, in the order of their definitions and then of their paths.
 pub(super) fn select(directory: &Path, outputs: &[ResolvedOutput]) -> Result<Vec<Selected>, StageFailure> {
-    let mut all = Vec::new();
+    let (mut all, mut taken) = (Vec::new(), HashMap::new());
     for output in outputs {
         let pattern = Pattern::parse(output)?;
         let found = pattern.matches(directory)?;
         if found.is_empty() && !output.optional {
             return Err(StageFailure::permanent(&output.glob, "no file matches this output"));
         }
-        all.extend(found);
+        for selected in found {
+            match taken.entry(selected.object.to_string()) {
+                Entry::Vacant(free) => {
+                    free.insert(selected.path.clone());
+                    all.push(selected);
+                }
+                // One output may name a directory, and another a file in it.
+                Entry::Occupied(other) if output.current_staging && *other.get() == selected.path => {}
+                Entry::Occupied(other) => {
+                    let what = format!("both `{}` and `{}` would be stored there", other.get(), selected.path);
+                    return Err(StageFailure::permanent(other.key(), what));
+                }
+            }
+        }
     }
     if all.len() > MAX_FILES {
         let what = format!("{} files; at most {MAX_FILES} are allowed", all.len());
         return Err(StageFailure::permanent("outputs", what));
-    }
-    let mut taken = HashMap::new();
-    for selected in &all {
-        match taken.entry(selected.object.to_string()) {
-            Entry::Vacant(free) => _ = free.insert(&selected.path),
-            Entry::Occupied(other) => {
-                let what = format!("both `{}` and `{}` would be stored there", other.get(), selected.path);
-                return Err(StageFailure::permanent(other.key(), what));
-            }
-        }
     }
     Ok(all)
 }
@@ -78,7 +85,7 @@ struct Pattern<'a> {
 
 impl Pattern<'_> {
     fn parse(output: &ResolvedOutput) -> Result<Pattern<'_>, StageFailure> {
-        let glob = Glob::parse(&output.glob).map_err(|what| StageFailure::permanent(&output.glob, what))?;
+        let glob = output.parse_glob()?;
         Ok(Pattern { output, prefix: ObjectUrl::parse(&output.prefix)?, glob })
     }
 
@@ -126,13 +133,13 @@ impl Pattern<'_> {
                 return Err(StageFailure::permanent(&self.output.glob, what));
             }
             if entry.file_type().is_file() {
-                found.push(self.selected(path, entry.metadata().map_or(0, |found| found.len()))?);
+                found.push(self.selected(path, entry.metadata().ok())?);
             }
         }
         Ok(found)
     }
 
-    fn selected(&self, path: &Path, size: u64) -> Result<Selected, StageFailure> {
+    fn selected(&self, path: &Path, facts: Option<Metadata>) -> Result<Selected, StageFailure> {
         let Some(path) = path.to_str() else {
             let what = format!("the name of {} is not UTF-8", path.display());
             return Err(StageFailure::permanent(&self.output.glob, what));
@@ -152,7 +159,13 @@ impl Pattern<'_> {
             );
             return Err(StageFailure::permanent("outputs", what));
         }
-        Ok(Selected { path: path.to_owned(), object, size })
+        let (size, mode) = facts.map_or((0, 0), |facts| (facts.len(), facts.mode()));
+        Ok(Selected {
+            path: path.to_owned(),
+            object,
+            size,
+            executable: self.output.current_staging && mode & 0o100 != 0,
+        })
     }
 
     /// Refuses what is not in the task's directory, whatever its path says.
@@ -202,7 +215,7 @@ mod tests {
     use super::*;
 
     fn output(glob: &str, prefix: &str) -> ResolvedOutput {
-        ResolvedOutput { glob: glob.into(), prefix: prefix.into(), optional: false }
+        ResolvedOutput { glob: glob.into(), prefix: prefix.into(), optional: false, current_staging: true }
     }
 
     fn directory() -> tempfile::TempDir {
@@ -239,6 +252,19 @@ mod tests {
         check("res/**", &["s3://out/p/1.bam", "s3://out/p/2.bam", "s3://out/p/deep/3.bam", "s3://out/p/deep/3.log"]);
         check("res/", &["s3://out/p/1.bam", "s3://out/p/2.bam", "s3://out/p/deep/3.bam", "s3://out/p/deep/3.log"]);
         check("res/{1,deep/3}.bam", &["s3://out/p/1.bam", "s3://out/p/deep/3.bam"]);
+    }
+
+    #[test]
+    fn a_directory_that_matches_is_published_with_all_below_it() {
+        let deep = ["s3://out/p/deep/3.bam", "s3://out/p/deep/3.log"];
+        check("res/deep", &deep);
+        check("res/d*", &deep);
+        check("res/{deep,none}", &deep);
+        check("res/*", &["s3://out/p/1.bam", "s3://out/p/2.bam", deep[0], deep[1]]);
+        check("**/deep", &["s3://out/p/res/deep/3.bam", "s3://out/p/res/deep/3.log"]);
+        let stored = |glob| ResolvedOutput { current_staging: false, ..output(glob, "s3://o/") };
+        assert_eq!(select(directory().path(), &[stored("res/*")]).unwrap().len(), 2, "a job of rules 7 has files only");
+        refused(&[stored("res")], "res: no file matches this output");
     }
 
     #[test]
@@ -290,8 +316,12 @@ mod tests {
             output("b.bam", "s3://o/deep/3.bam"),
         ];
         assert_eq!(select(directory().path(), &outputs).unwrap().len(), 4);
-        let outputs = [output("res/deep/*.bam", "s3://o/"), output("res/deep/*", "s3://o/")];
-        refused(&outputs, "s3://o/3.bam: both `res/deep/3.bam` and `res/deep/3.bam` would be stored there");
+        let outputs = [output("res/*", "s3://o/"), output("res/deep/*", "s3://o/deep/")];
+        assert_eq!(select(directory().path(), &outputs).unwrap().len(), 4, "a file that is named twice counts once");
+        let directory = directory();
+        fs::write(directory.path().join("res/b.bam"), "").unwrap();
+        let failure = select(directory.path(), &[output("b.bam", "s3://o/"), output("res/b.bam", "s3://o/")]);
+        assert_eq!(failure.unwrap_err().detail, "s3://o/b.bam: both `b.bam` and `res/b.bam` would be stored there");
     }
 
     #[test]

@@ -4,17 +4,25 @@
 //! their prefix is unique to the task. Below any other prefix an upload may belong to another task and be about to
 //! complete, so it is left to the bucket's lifecycle rule.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::PoisonError, time::Duration};
 
+use aws_sdk_s3::Client;
 use proto::folders::Use;
 
-use super::{ResolvedOutput, Stage, StageFailure, object::ObjectUrl, select::Selected};
+use super::{
+    ResolvedOutput, Stage, StageFailure,
+    failure::{Trouble, trouble},
+    object::ObjectUrl,
+    select::Selected,
+};
 
 /// Pages of a bucket's open uploads that are looked through for one output, a thousand each; the rest is left to the
 /// bucket's lifecycle rule.
 const PAGES: usize = 10;
 /// The timeout of the whole cleanup, on which the task doesn't depend.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// The most buckets for which a denied cleanup is logged.
+const MAX_WARNINGS: usize = 100;
 
 impl Stage {
     /// Aborts the uploads that an earlier attempt has begun for the same files. `former` are the prefixes that `outputs`
@@ -53,9 +61,18 @@ impl Stage {
         let ObjectUrl { bucket, key } = ObjectUrl::parse(prefix)?;
         let (mut key_marker, mut upload_marker) = (None, None);
         for _ in 0..PAGES {
-            let request = self.client().await.list_multipart_uploads().bucket(&bucket).prefix(&key);
-            let request = request.set_key_marker(key_marker).set_upload_id_marker(upload_marker);
-            let page = request.send().await.map_err(|error| StageFailure::of_request(prefix, &error))?;
+            let request = |client: Client| {
+                let request = client.list_multipart_uploads().bucket(&bucket).prefix(&key);
+                request.set_key_marker(key_marker.clone()).set_upload_id_marker(upload_marker.clone()).send()
+            };
+            let page = match self.buckets().await.send(&bucket, request).await {
+                Ok(page) => page,
+                Err(error) if trouble(&error) == Trouble::Denied => {
+                    self.warn_of_uploads(&bucket, "s3:ListBucketMultipartUploads");
+                    return Ok(());
+                }
+                Err(error) => return Err(StageFailure::of_request(prefix, &error)),
+            };
             for upload in page.uploads() {
                 if let (Some(key), Some(upload_id)) = (upload.key(), upload.upload_id())
                     && is_left(key, upload_id)
@@ -70,6 +87,18 @@ impl Stage {
             upload_marker = page.next_upload_id_marker().map(str::to_owned);
         }
         Ok(())
+    }
+
+    /// Logs, once for each bucket, that S3 denies an action which the cleanup needs.
+    pub(super) fn warn_of_uploads(&self, bucket: &str, action: &str) {
+        let mut warned = self.inner.uncleaned.lock().unwrap_or_else(PoisonError::into_inner);
+        if warned.len() < MAX_WARNINGS && warned.insert(bucket.to_owned()) {
+            tracing::warn!(
+                bucket,
+                "S3 denies `{action}`, so incomplete uploads stay and are billed; allow it, or give the bucket an \
+                 AbortIncompleteMultipartUpload lifecycle rule"
+            );
+        }
     }
 }
 

@@ -68,6 +68,8 @@ struct Seen {
 pub(super) struct Begun {
     upload: Upload,
     since: Instant,
+    /// Whether the upload is marked as executable, which can't be changed later.
+    executable: bool,
     /// The parts sent, in order. A CRC won't do as hash: it is the same for all records that end in their own CRC.
     parts: Vec<(Part, blake3::Hash)>,
 }
@@ -122,7 +124,7 @@ impl Drop for Streamer {
 
 impl Streamed {
     pub(super) fn take(&mut self, file: &Selected) -> Option<Begun> {
-        self.0.remove(&file.object.to_string())?.begun
+        self.0.remove(&file.object.to_string())?.begun.filter(|begun| begun.executable == file.executable)
     }
 
     pub(super) fn upload_ids(&self) -> BTreeSet<String> {
@@ -172,7 +174,7 @@ impl Stage {
     ) -> Result<Seen, StageFailure> {
         let (size, full) = (file.size, file.size / PART_LEN);
         let rests = seen.as_ref().is_some_and(|seen| seen.size == size);
-        let begun = seen.and_then(|seen| seen.begun);
+        let begun = seen.and_then(|seen| seen.begun).filter(|begun| begun.executable == file.executable);
         let sent = begun.as_ref().map_or(&[][..], |begun| &begun.parts);
         let was_short = sent.last().is_some_and(|(part, _)| (part.length as u64) < PART_LEN);
         let first = sent.len() as u64 - u64::from(was_short && sent.len() as u64 <= full);
@@ -186,8 +188,8 @@ impl Stage {
         let mut begun = match begun {
             Some(begun) => begun,
             None => {
-                let upload = self.begin_upload(&file.object, Some(&source.labels)).await?;
-                Begun { upload, since: Instant::now(), parts: Vec::new() }
+                let upload = self.begin_upload(&file.object, source.labels.with_mode(file.executable)).await?;
+                Begun { upload, since: Instant::now(), executable: file.executable, parts: Vec::new() }
             }
         };
         begun.parts.truncate(first as usize);

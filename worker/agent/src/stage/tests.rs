@@ -1,6 +1,7 @@
 //! Staging against an S3 endpoint on a local folder.
 #![allow(clippy::unwrap_used)]
 
+mod amazon;
 mod checkpoints;
 mod folders;
 mod races;
@@ -8,7 +9,7 @@ mod wire;
 
 use std::{
     fs,
-    os::unix::fs::{MetadataExt, symlink},
+    os::unix::fs::{MetadataExt, PermissionsExt, symlink},
     path::PathBuf,
 };
 
@@ -43,6 +44,10 @@ impl Grid {
         Grid { root, stage, address }
     }
 
+    async fn client(&self) -> Client {
+        self.stage.buckets().await.home().clone()
+    }
+
     fn object(&self, key: &str) -> PathBuf {
         self.root.path().join("s3/dev").join(key)
     }
@@ -65,7 +70,8 @@ impl Grid {
     }
 
     async fn take(&self, glob: &str, prefix: &str) -> Result<Manifest, StageFailure> {
-        let output = ResolvedOutput { glob: glob.into(), prefix: prefix.into(), optional: false };
+        let output =
+            ResolvedOutput { glob: glob.into(), prefix: prefix.into(), optional: false, current_staging: true };
         self.stage.stage_out(&self.directory(), 0, &[output], Earlier::default(), &labels(1), PREFIX).await
     }
 
@@ -77,7 +83,7 @@ impl Grid {
 const PREFIX: &str = "s3://dev/.grid/";
 
 fn stage(endpoint: &str, cache_dir: PathBuf) -> Stage {
-    Stage::open(access(), OnceCell::from(client(endpoint)), cache_dir, Downloader::default()).unwrap()
+    Stage::open(access(), BTreeSet::new(), Some(client(endpoint)), cache_dir, Downloader::default()).unwrap()
 }
 
 fn access() -> Access {
@@ -170,7 +176,8 @@ async fn an_endpoint_that_is_away_is_retried() {
     let server = format!("http://{address}");
     let servers =
         Downloader::new(vec![millgrid_http::download::Origin::parse(&server.replace("http", "https")).unwrap()], None);
-    let stage = Stage::open(access(), client(&server).into(), directory.path().into(), servers).unwrap();
+    let stage =
+        Stage::open(access(), BTreeSet::new(), Some(client(&server)), directory.path().into(), servers).unwrap();
     let source = format!("https://{address}/x#sha256={}", "0".repeat(64));
     let inputs = [ResolvedInput { source, path: "x".into(), etag: None }];
     fails_after_waiting(stage.stage_in(directory.path(), &inputs, PREFIX, "ann")).await;
@@ -216,7 +223,7 @@ async fn an_object_is_fetched_once_for_each_of_its_versions() {
 async fn a_pinned_input_that_was_replaced_is_refused() {
     let grid = Grid::start().await;
     grid.put("x", "one");
-    let etag = grid.stage.client().await.head_object().bucket("dev").key("x").send().await.unwrap().e_tag.unwrap();
+    let etag = grid.client().await.head_object().bucket("dev").key("x").send().await.unwrap().e_tag.unwrap();
     let input = ResolvedInput { source: "s3://dev/x".into(), path: "x".into(), etag: Some(etag) };
     grid.stage.stage_in(&grid.directory(), std::slice::from_ref(&input), PREFIX, "ann").await.unwrap();
     grid.put("x", "two, and longer");
@@ -241,7 +248,7 @@ async fn outputs_appear_when_they_are_published_and_not_before() {
     let etags = grid.stage.publish(&manifest, &labels(1), PREFIX).await.unwrap();
     assert!(fs::read(grid.object("out/long.bin")).unwrap() == content);
     assert_eq!(fs::read(grid.object("out/empty.bin")).unwrap(), b"");
-    let head = grid.stage.client().await.head_object().bucket("dev").key("out/long.bin").send().await.unwrap();
+    let head = grid.client().await.head_object().bucket("dev").key("out/long.bin").send().await.unwrap();
     assert_eq!(head.e_tag.as_ref(), Some(&etags[1]));
     assert_eq!(head.metadata.unwrap(), labels(1).metadata());
 
@@ -251,6 +258,28 @@ async fn outputs_appear_when_they_are_published_and_not_before() {
     let input =
         ResolvedInput { source: "s3://dev/out/long.bin".into(), path: "x".into(), etag: Some(etags[1].clone()) };
     grid.stage.stage_in(&grid.directory(), &[input], PREFIX, "ann").await.unwrap();
+}
+
+#[tokio::test]
+async fn the_execute_bit_goes_from_an_output_to_an_input() {
+    let grid = Grid::start().await;
+    let set_mode =
+        |path: &str, mode| fs::set_permissions(grid.directory().join(path), fs::Permissions::from_mode(mode));
+    // The content, and so the ETag, is the same each time.
+    for (attempt, mode) in [(1, 0o644), (2, 0o755), (3, 0o600)] {
+        for (path, content) in [("bin/tool", "#!/bin/sh"), ("bin/empty", "")] {
+            grid.leave(path, content);
+            set_mode(path, mode).unwrap();
+        }
+        let manifest = grid.take("bin", "s3://dev/out/").await.unwrap();
+        grid.stage.publish(&manifest, &labels(1), PREFIX).await.unwrap();
+        grid.bring("s3://dev/out/bin/", &format!("{attempt}")).await.unwrap();
+        grid.bring("s3://dev/out/bin/tool", &format!("{attempt}/single")).await.unwrap();
+        for name in ["tool", "empty", "single"] {
+            let found = grid.directory().join(format!("{attempt}/{name}")).metadata().unwrap().mode();
+            assert_eq!(found & 0o300, mode & 0o100, "{attempt}/{name}");
+        }
+    }
 }
 
 #[tokio::test]
@@ -270,7 +299,12 @@ async fn uploads_that_are_gone_are_a_failure_that_another_attempt_may_mend() {
 #[tokio::test]
 async fn who_takes_a_task_over_aborts_what_was_left_half_done() {
     let grid = Grid::start().await;
-    let output = |prefix: &str| ResolvedOutput { glob: "*".into(), prefix: prefix.into(), optional: false };
+    let output = |prefix: &str| ResolvedOutput {
+        glob: "*".into(),
+        prefix: prefix.into(),
+        optional: false,
+        current_staging: true,
+    };
     grid.leave("a", "a");
     grid.leave("b", "b");
     let take = async |prefix: &str, former: &[String]| {
@@ -278,8 +312,8 @@ async fn who_takes_a_task_over_aborts_what_was_left_half_done() {
         grid.stage.stage_out(&grid.directory(), 0, &[output(prefix)], earlier, &labels(1), PREFIX).await.unwrap()
     };
     let open = async || {
-        let listed = grid.stage.client().await.list_multipart_uploads().bucket("dev").send().await.unwrap();
-        let ids: std::collections::BTreeSet<String> =
+        let listed = grid.client().await.list_multipart_uploads().bucket("dev").send().await.unwrap();
+        let ids: BTreeSet<String> =
             listed.uploads().iter().map(|upload| upload.upload_id().unwrap().to_owned()).collect();
         ids
     };

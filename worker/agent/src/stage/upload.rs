@@ -2,9 +2,10 @@
 
 mod copy;
 
-use std::{fs::File, io, path::Path, sync::Arc};
+use std::{collections::HashMap, fs::File, io, path::Path, sync::Arc};
 
 use aws_sdk_s3::{
+    Client,
     primitives::ByteStream,
     types::{ChecksumAlgorithm, ChecksumType, CompletedMultipartUpload, CompletedPart},
 };
@@ -14,8 +15,13 @@ use proto::{folders::Use, v1};
 use rustix::{buffer::spare_capacity, io::pread};
 use tokio::sync::SemaphorePermit;
 
+pub(super) use self::copy::Original;
 use super::{
-    MAX_TRANSFERS, PART_LEN, Stage, StageFailure, UploadLabels, object::ObjectUrl, on_disk, place, select::Selected,
+    MAX_TRANSFERS, PART_LEN, Stage, StageFailure, UploadLabels,
+    failure::{Trouble, describe, trouble},
+    object::ObjectUrl,
+    on_disk, place,
+    select::Selected,
     streaming::Begun,
 };
 use crate::{isolation::task_user::Rights, stage::progress};
@@ -43,7 +49,7 @@ impl Stage {
         let (upload, parts) = match streamed {
             Some(streamed) => streamed,
             None => {
-                let upload = self.begin_upload(object, Some(labels)).await?;
+                let upload = self.begin_upload(object, labels.with_mode(selected.executable)).await?;
                 let sends = stream::iter(0..part_count(size)).map(|number| upload.send_of(&file, size, number));
                 let parts: Vec<Part> = sends.buffered(MAX_TRANSFERS).try_collect().await?;
                 (upload, parts)
@@ -64,33 +70,38 @@ impl Stage {
     pub(super) async fn begin_upload(
         &self,
         object: &ObjectUrl,
-        labels: Option<&UploadLabels>,
+        metadata: HashMap<String, String>,
     ) -> Result<Upload, StageFailure> {
         self.check_folder(Use::Write, object)?;
-        if let Some(id) = self.try_begin(object, labels).await {
+        if let Some(id) = self.try_begin(object, &metadata).await {
             return Ok(Upload { stage: self.clone(), object: object.clone(), id });
         }
         let url = object.to_string();
-        let request = self
-            .client()
-            .await
-            .create_multipart_upload()
-            .bucket(&object.bucket)
-            .key(&object.key)
-            .set_metadata(labels.map(UploadLabels::metadata))
-            .checksum_algorithm(ChecksumAlgorithm::Crc32C)
-            .checksum_type(ChecksumType::FullObject);
+        let request = |client: Client| {
+            client
+                .create_multipart_upload()
+                .bucket(&object.bucket)
+                .key(&object.key)
+                .set_metadata(Some(metadata.clone()))
+                .checksum_algorithm(ChecksumAlgorithm::Crc32C)
+                .checksum_type(ChecksumType::FullObject)
+                .send()
+        };
         let created =
-            self.ask(|| request.clone().send()).await.map_err(|error| StageFailure::of_request(&url, &error))?;
+            self.ask(&object.bucket, request).await.map_err(|error| StageFailure::of_request(&url, &error))?;
         let id = created.upload_id.ok_or_else(|| StageFailure::transient(&url, "S3 returned no upload ID"))?;
         Ok(Upload { stage: self.clone(), object: object.clone(), id })
     }
 
     /// Aborts a multipart upload. If that fails, the bucket's lifecycle rule does it.
     pub(super) async fn abort(&self, object: &ObjectUrl, upload_id: &str) {
-        let request = self.client().await.abort_multipart_upload().bucket(&object.bucket).key(&object.key);
-        if let Err(error) = self.ask(|| request.clone().upload_id(upload_id).send()).await {
-            tracing::debug!(%object, error = %super::failure::describe(&error), "cannot abort an upload");
+        let ObjectUrl { bucket, key } = object;
+        let abort =
+            |client: Client| client.abort_multipart_upload().bucket(bucket).key(key).upload_id(upload_id).send();
+        match self.ask(bucket, abort).await {
+            Ok(_) => {}
+            Err(error) if trouble(&error) == Trouble::Denied => self.warn_of_uploads(bucket, "s3:AbortMultipartUpload"),
+            Err(error) => tracing::debug!(%object, error = %describe(&error), "cannot abort an upload"),
         }
     }
 }
@@ -116,8 +127,8 @@ impl Upload {
     }
 
     async fn send_by_sdk(&self, number: u64, bytes: Bytes, checksum: u32) -> Result<String, StageFailure> {
-        let (url, client) = (self.object.to_string(), self.stage.client().await);
-        let request = || {
+        let url = self.object.to_string();
+        let request = |client: Client| {
             client
                 .upload_part()
                 .bucket(&self.object.bucket)
@@ -127,9 +138,13 @@ impl Upload {
                 .checksum_algorithm(ChecksumAlgorithm::Crc32C)
                 .checksum_crc32_c(base64(checksum))
                 .body(ByteStream::from(bytes.clone()))
+                .send()
         };
-        let output =
-            self.stage.ask(|| request().send()).await.map_err(|error| StageFailure::of_request(&url, &error))?;
+        let output = self
+            .stage
+            .ask(&self.object.bucket, request)
+            .await
+            .map_err(|error| StageFailure::of_request(&url, &error))?;
         output.e_tag.ok_or_else(|| StageFailure::transient(&url, "S3 returned no ETag for a part"))
     }
 
@@ -171,15 +186,18 @@ impl Upload {
 
     /// Makes the object appear.
     pub async fn complete(self, parts: Vec<Part>) -> Result<(), StageFailure> {
-        let request = self.stage.client().await.complete_multipart_upload();
-        let request = request
-            .bucket(&self.object.bucket)
-            .key(&self.object.key)
-            .upload_id(&self.id)
-            .checksum_type(ChecksumType::FullObject)
-            .checksum_crc32_c(base64(checksum_of(&parts)))
-            .multipart_upload(completed(parts.iter().map(|part| &part.etag)));
-        let done = self.stage.ask(|| request.clone().send()).await;
+        let request = |client: Client| {
+            client
+                .complete_multipart_upload()
+                .bucket(&self.object.bucket)
+                .key(&self.object.key)
+                .upload_id(&self.id)
+                .checksum_type(ChecksumType::FullObject)
+                .checksum_crc32_c(base64(checksum_of(&parts)))
+                .multipart_upload(completed(parts.iter().map(|part| &part.etag)))
+                .send()
+        };
+        let done = self.stage.ask(&self.object.bucket, request).await;
         done.map_err(|error| StageFailure::of_request(&self.object.to_string(), &error))?;
         self.keep();
         Ok(())
@@ -204,7 +222,7 @@ impl Drop for Upload {
 
 impl UploadLabels {
     /// The labels as an object's user metadata.
-    pub(super) fn metadata(&self) -> std::collections::HashMap<String, String> {
+    pub(super) fn metadata(&self) -> HashMap<String, String> {
         let UploadLabels { cluster, job, index, attempt } = self;
         let pairs = [
             ("millgrid-cluster", cluster.clone()),
@@ -213,6 +231,11 @@ impl UploadLabels {
             ("millgrid-attempt", attempt.to_string()),
         ];
         pairs.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+    }
+
+    /// The user metadata of an output: the labels, and whether its file is executable.
+    pub(super) fn with_mode(&self, executable: bool) -> HashMap<String, String> {
+        self.metadata().into_iter().chain(millgrid_aws::objects::metadata(executable)).collect()
     }
 }
 

@@ -104,7 +104,7 @@ async fn a_last_save_gives_up_on_a_silent_endpoint() {
 #[tokio::test]
 async fn half_uploaded_checkpoints_are_aborted_but_not_those_of_successors_or_other_tasks() {
     let grid = Grid::start().await;
-    let client = grid.stage.client().await;
+    let client = grid.client().await;
     let keys = [(3, 1), (3, 2), (3, 3), (3, 4), (30, 1)]
         .map(|(ordinal, attempt)| format!(".grid/checkpoints/c/7/{ordinal}/{attempt:010}-000000000000005.tar"));
     for key in &keys {

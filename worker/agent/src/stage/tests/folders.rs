@@ -2,7 +2,7 @@
 
 use std::{future::ready, time::Instant};
 
-use proto::v1::{Folders, Output};
+use proto::v1::Folders;
 use tokio::runtime::Handle;
 
 use super::*;
@@ -16,7 +16,7 @@ fn stage_of(grid: &Grid, owner: &str) -> Stage {
 
 /// The keys of the uploads that were begun and not completed.
 async fn uploading(grid: &Grid) -> Vec<String> {
-    let listed = grid.stage.client().await.list_multipart_uploads().bucket("dev").send().await.unwrap();
+    let listed = grid.client().await.list_multipart_uploads().bucket("dev").send().await.unwrap();
     listed.uploads().iter().map(|upload| upload.key().unwrap().to_owned()).collect()
 }
 
@@ -31,7 +31,7 @@ async fn outputs_are_streamed_into_the_folders_of_their_owner_alone() {
     let grid = Grid::start().await;
     let outputs = Vec::from(["bob", "ref", "zoe"].map(|name| {
         grid.leave(name, "result");
-        ResolvedOutput { glob: name.into(), prefix: format!("s3://dev/{name}/"), optional: true }
+        ResolvedOutput { glob: name.into(), prefix: format!("s3://dev/{name}/"), optional: true, current_staging: true }
     }));
     let source =
         Source { directory: grid.directory(), user: 0, outputs, labels: labels(1), grid_prefix: PREFIX.into() };
@@ -65,13 +65,18 @@ async fn reuse_copies_neither_from_nor_to_a_foreign_folder() {
     denied(stage_of(&grid, "bob").publish(&made, &labels(1), PREFIX).await);
     stage_of(&grid, "ann").publish(&made, &labels(1), PREFIX).await.unwrap();
     let recall = async |owner: &str, folder: &str| {
-        let output = Output { glob: "result".into(), prefix: format!("s3://dev/{folder}/"), ..Output::default() };
+        let output = ResolvedOutput {
+            glob: "result".into(),
+            prefix: format!("s3://dev/{folder}/"),
+            optional: false,
+            current_staging: true,
+        };
         stage_of(&grid, owner).recall(&key, &[output], &UploadLabels { job: 8, ..labels(1) }, PREFIX).await
     };
     for (owner, folder) in [("bob", "bob"), ("bob", "ann/1"), ("ann", "bob"), ("ann", "ref")] {
         denied(recall(owner, folder).await);
     }
-    recall("ann", "ann/2").await.unwrap();
+    recall("ann", "ann/2").await.unwrap().unwrap();
     assert_eq!(uploading(&grid).await, ["ann/2/result"]);
 }
 

@@ -40,7 +40,8 @@ fn attack(name: &str, stage: impl Fn(&Path) -> Option<Vec<u8>> + Sync) {
 
 #[test]
 fn no_rename_makes_an_output_of_a_file_outside() {
-    let outputs = [ResolvedOutput { glob: "res/**".into(), prefix: "s3://dev/".into(), optional: false }];
+    let outputs =
+        [ResolvedOutput { glob: "res/**".into(), prefix: "s3://dev/".into(), optional: false, current_staging: true }];
     for name in ["res", "res/deep", "res/deep/file"] {
         attack(name, |task| {
             let mut read = Vec::new();

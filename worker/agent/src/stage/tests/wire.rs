@@ -24,7 +24,9 @@ async fn relayed(refused: usize, most: u64) -> (Grid, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let config = client(&format!("http://{}", listener.local_addr().unwrap())).config().to_builder();
     let client = Client::from_conf(config.retry_config(RetryConfig::disabled()).build());
-    grid.stage = Stage::open(access(), client.into(), grid.root.path().join("cache"), Default::default()).unwrap();
+    grid.stage =
+        Stage::open(access(), BTreeSet::new(), Some(client), grid.root.path().join("cache"), Downloader::default())
+            .unwrap();
     let (address, count) = (grid.address, Arc::new(AtomicUsize::new(0)));
     let counted = Arc::clone(&count);
     tokio::spawn(async move {
@@ -59,8 +61,10 @@ async fn a_shared_input_crosses_the_wire_once_and_is_read_only() {
     let (mut grid, count) = relayed(0, u64::MAX).await;
     let paths: Vec<String> = (0..20).map(|task| format!("{task}/x")).collect();
     futures::future::try_join_all(paths.iter().map(|path| grid.bring("s3://dev/x", path))).await.unwrap();
-    let client = grid.stage.client().await.clone();
-    grid.stage = Stage::open(access(), client.into(), grid.root.path().join("cache"), Default::default()).unwrap();
+    let client = grid.client().await;
+    grid.stage =
+        Stage::open(access(), BTreeSet::new(), Some(client), grid.root.path().join("cache"), Downloader::default())
+            .unwrap();
     grid.bring("s3://dev/x", "after-a-restart").await.unwrap();
     assert!((SIZE..SIZE + HEADS).contains(&count.load(Relaxed)), "{count:?}");
     for path in ["19/x", "after-a-restart"].map(|path| grid.directory().join(path)) {
@@ -90,12 +94,12 @@ async fn a_first_try_that_breaks_off_goes_on_where_it_broke() {
 async fn first_tries_succeed_without_the_sdk_whatever_the_key() {
     let grid = Grid::start().await;
     let object = ObjectUrl::parse("s3://dev/a b/ü+%41&?#=*<").unwrap();
-    let upload_id = grid.stage.try_begin(&object, Some(&labels(1))).await.unwrap();
+    let upload_id = grid.stage.try_begin(&object, &labels(1).metadata()).await.unwrap();
     let checksum = crc32c::crc32c(b"abc");
     let part_etags = vec![grid.stage.try_part(&object, &upload_id, 1, "abc".into(), checksum).await.unwrap()];
     let ObjectUrl { bucket, key } = object.clone();
     let entry = proto::v1::ManifestEntry { bucket, key, upload_id, checksum, part_etags, ..Default::default() };
-    let etag = grid.stage.try_complete(&entry).await.unwrap();
+    let etag = grid.stage.try_complete(&entry).await.unwrap().etag;
     assert_eq!(fs::read(grid.object(&object.key)).unwrap(), b"abc");
     for (method, range, length) in [("HEAD", None, "3"), ("GET", Some("bytes=1-2"), "2")] {
         let response = grid.stage.try_read(method, &object, Some(&etag), range).await.unwrap();
