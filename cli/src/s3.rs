@@ -1,14 +1,27 @@
 //! S3, as `millgrid cp` uses it. Endpoint, region and credentials are those of the AWS SDK's own environment.
 
-use std::{env, error::Error, fmt, io::Write, os::unix::fs::PermissionsExt, path::Path};
+use std::{
+    collections::{BTreeSet, HashMap},
+    env,
+    error::Error,
+    fmt,
+    io::Write,
+    os::unix::fs::PermissionsExt,
+    path::Path,
+};
 
 use aws_sdk_s3::{
     Client,
-    error::ProvideErrorMetadata,
+    error::{ProvideErrorMetadata, SdkError},
+    operation::get_object::GetObjectOutput,
     primitives::{ByteStream, Length},
     types::{CompletedMultipartUpload, CompletedPart},
 };
 use futures::{StreamExt, TryStreamExt, stream};
+use millgrid_aws::{
+    buckets::{Buckets, status},
+    objects::{self, Denial},
+};
 
 use crate::failure::Failure;
 
@@ -59,7 +72,7 @@ impl fmt::Display for Location {
 
 /// A connection to S3.
 pub struct Store {
-    client: Client,
+    buckets: Buckets,
 }
 
 impl Store {
@@ -67,12 +80,17 @@ impl Store {
     pub async fn connect(fallback: Option<millgrid_aws::Access>) -> Self {
         let own = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"].iter().any(|name| env::var_os(name).is_some());
         let access = fallback.filter(|_| !own);
-        Self { client: millgrid_aws::connect(access.unwrap_or_default()).await }
+        Self { buckets: Buckets::new(millgrid_aws::connect(access.unwrap_or_default()).await, BTreeSet::new()) }
+    }
+
+    /// The same store, whose caller accepts the charges of these buckets if they are requester-pays buckets.
+    pub fn paying_for(self, buckets: impl IntoIterator<Item = String>) -> Self {
+        Self { buckets: Buckets::new(self.buckets.home().clone(), buckets.into_iter().collect()) }
     }
 
     /// Whether S3 answers and knows the credentials. They need no right for that.
     pub async fn greet(&self) -> Result<(), Failure> {
-        match self.client.list_buckets().max_buckets(1).send().await {
+        match self.buckets.home().list_buckets().max_buckets(1).send().await {
             Err(error) if !matches!(error.code(), Some("AccessDenied" | "NotImplemented")) => {
                 Err(Failure::local(error.code().map_or_else(|| with_causes(&error), str::to_owned)))
             }
@@ -82,43 +100,59 @@ impl Store {
 
     /// Writes a small object.
     pub async fn write(&self, to: &Location, bytes: Vec<u8>) -> Result<(), Failure> {
-        let put = self.client.put_object().bucket(&to.bucket).key(&to.key).body(bytes.into());
-        put.send().await.map(drop).map_err(|error| failure(&error, "write", to))
+        let put =
+            |client: Client| client.put_object().bucket(&to.bucket).key(&to.key).body(bytes.clone().into()).send();
+        self.buckets.send(&to.bucket, put).await.map(drop).map_err(|error| failure(&error, "write", to))
     }
 
     /// Deletes an object.
     pub async fn delete(&self, at: &Location) -> Result<(), Failure> {
-        let delete = self.client.delete_object().bucket(&at.bucket).key(&at.key);
-        delete.send().await.map(drop).map_err(|error| failure(&error, "delete", at))
+        let delete = |client: Client| client.delete_object().bucket(&at.bucket).key(&at.key).send();
+        self.buckets.send(&at.bucket, delete).await.map(drop).map_err(|error| failure(&error, "delete", at))
     }
 
-    /// Copies a file up.
+    /// Copies a file up, with its execute bit.
     pub async fn put(&self, file: &Path, to: &Location) -> Result<(), Failure> {
-        let size = std::fs::metadata(file).map_err(|error| Failure::file("read", file, &error))?.len();
+        let facts = std::fs::metadata(file).map_err(|error| Failure::file("read", file, &error))?;
+        let (size, metadata) = (facts.len(), &objects::metadata(facts.permissions().mode() & 0o100 != 0));
         if size > PART_BYTES {
-            return self.put_parts(file, size, to).await;
+            return self.put_parts(file, size, metadata, to).await;
         }
-        let body = ByteStream::from_path(file).await.map_err(|error| unreadable(file, &error))?;
-        let put = self.client.put_object().bucket(&to.bucket).key(&to.key).body(body);
-        put.send().await.map_err(|error| failure(&error, "write", to))?;
-        Ok(())
+        let put = |client: Client| async move {
+            let body = ByteStream::from_path(file).await.map_err(SdkError::construction_failure)?;
+            let put = client.put_object().bucket(&to.bucket).key(&to.key);
+            put.set_metadata(Some(metadata.clone())).body(body).send().await
+        };
+        self.buckets.send(&to.bucket, put).await.map(drop).map_err(|error| upload_failure(&error, file, to))
     }
 
-    async fn put_parts(&self, file: &Path, size: u64, to: &Location) -> Result<(), Failure> {
-        let begin = self.client.create_multipart_upload().bucket(&to.bucket).key(&to.key);
-        let upload = begin.send().await.map_err(|error| failure(&error, "write", to))?;
+    async fn put_parts(
+        &self,
+        file: &Path,
+        size: u64,
+        metadata: &HashMap<String, String>,
+        to: &Location,
+    ) -> Result<(), Failure> {
+        let Location { bucket, key } = to;
+        let begin = |client: Client| {
+            client.create_multipart_upload().bucket(bucket).key(key).set_metadata(Some(metadata.clone())).send()
+        };
+        let upload = self.buckets.send(bucket, begin).await.map_err(|error| failure(&error, "write", to))?;
         let id = upload.upload_id().unwrap_or_default();
         match self.parts(file, size, to, id).await {
             Ok(parts) => {
                 let done = CompletedMultipartUpload::builder().set_parts(Some(parts)).build();
-                let complete = self.client.complete_multipart_upload().bucket(&to.bucket).key(&to.key).upload_id(id);
-                complete.multipart_upload(done).send().await.map_err(|error| failure(&error, "write", to))?;
-                Ok(())
+                let complete = |client: Client| {
+                    let request = client.complete_multipart_upload().bucket(bucket).key(key).upload_id(id);
+                    request.multipart_upload(done.clone()).send()
+                };
+                self.buckets.send(bucket, complete).await.map(drop).map_err(|error| failure(&error, "write", to))
             }
             Err(failed) => {
                 // Parts of an upload that is never completed cost money; the first failure is what is told.
-                let abort = self.client.abort_multipart_upload().bucket(&to.bucket).key(&to.key).upload_id(id);
-                let _ = abort.send().await;
+                let abort =
+                    |client: Client| client.abort_multipart_upload().bucket(bucket).key(key).upload_id(id).send();
+                let _ = self.buckets.send(bucket, abort).await;
                 Err(failed)
             }
         }
@@ -128,26 +162,29 @@ impl Store {
         let part_bytes = PART_BYTES.max(size.div_ceil(MAX_PARTS));
         let parts = (0..size.div_ceil(part_bytes)).map(|number| async move {
             let offset = number * part_bytes;
-            let length = part_bytes.min(size - offset);
-            let read = ByteStream::read_from().path(file).offset(offset).length(Length::Exact(length)).build().await;
-            let body = read.map_err(|error| unreadable(file, &error))?;
-            let number = number as i32 + 1;
-            let put = self.client.upload_part().bucket(&to.bucket).key(&to.key).upload_id(id).part_number(number);
-            let put = put.body(body).send().await.map_err(|error| failure(&error, "write", to))?;
+            let (length, number) = (part_bytes.min(size - offset), number as i32 + 1);
+            let put = |client: Client| async move {
+                let read =
+                    ByteStream::read_from().path(file).offset(offset).length(Length::Exact(length)).build().await;
+                let put = client.upload_part().bucket(&to.bucket).key(&to.key).upload_id(id).part_number(number);
+                put.body(read.map_err(SdkError::construction_failure)?).send().await
+            };
+            let put = self.buckets.send(&to.bucket, put).await.map_err(|error| upload_failure(&error, file, to))?;
             Ok::<_, Failure>(CompletedPart::builder().part_number(number).set_e_tag(put.e_tag).build())
         });
         stream::iter(parts).buffered(PARALLEL).try_collect().await
     }
 
-    /// Copies an object down, and returns its ETag. The file appears whole, under its name, or not at all.
+    /// Copies an object down with its execute bit, and returns its ETag. The file appears whole, under its name, or not at
+    /// all.
     pub async fn get(&self, from: &Location, file: &Path) -> Result<Option<String>, Failure> {
-        let got = self.client.get_object().bucket(&from.bucket).key(&from.key).send().await;
-        let mut got = got.map_err(|error| failure(&error, "read", from))?;
+        let mut got = self.open(from).await?;
         let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let unwritable = |error: &std::io::Error| Failure::file("write", file, error);
         std::fs::create_dir_all(folder).map_err(|error| unwritable(&error))?;
         // A temporary file is its owner's alone; what is copied is as readable as any new file.
-        let as_new = std::fs::Permissions::from_mode(0o666);
+        let as_new =
+            std::fs::Permissions::from_mode(if objects::is_executable(got.metadata()) { 0o777 } else { 0o666 });
         let partial = tempfile::Builder::new().permissions(as_new).tempfile_in(folder);
         let mut partial = partial.map_err(|error| unwritable(&error))?;
         while let Some(piece) = got.body.try_next().await.map_err(|error| broken_off(from, &error))? {
@@ -159,24 +196,56 @@ impl Store {
 
     /// A small object, whole.
     pub async fn read(&self, from: &Location) -> Result<Vec<u8>, Failure> {
-        let got = self.client.get_object().bucket(&from.bucket).key(&from.key).send().await;
-        let got = got.map_err(|error| failure(&error, "read", from))?;
-        let body = got.body.collect().await.map_err(|error| broken_off(from, &error))?;
+        let body = self.open(from).await?.body.collect().await.map_err(|error| broken_off(from, &error))?;
         Ok(body.to_vec())
+    }
+
+    async fn open(&self, from: &Location) -> Result<GetObjectOutput, Failure> {
+        let Location { bucket, key } = from;
+        let error = match self.buckets.read(bucket, |client| client.get_object().bucket(bucket).key(key).send()).await {
+            Ok(got) => return Ok(got),
+            Err(error) => error,
+        };
+        let is_missing = match Denial::of(&error) {
+            _ if status(&error) != Some(403) => false,
+            Denial::Unexplained => self.buckets.lacks(bucket, key).await,
+            denial => denial.means_missing_key(),
+        };
+        Err(if is_missing { no_object(from) } else { failure(&error, "read", from) })
     }
 
     /// All objects below a prefix.
     pub async fn list(&self, prefix: &Location) -> Result<Vec<Location>, Failure> {
-        let list = self.client.list_objects_v2().bucket(&prefix.bucket).prefix(&prefix.key);
-        let mut pages = list.into_paginator().send();
-        let mut objects = Vec::new();
-        while let Some(page) = pages.next().await {
-            let page = page.map_err(|error| failure(&error, "list", prefix))?;
+        let Location { bucket, key } = prefix;
+        let (mut objects, mut token) = (Vec::new(), None);
+        loop {
+            let list = |client: Client| {
+                client.list_objects_v2().bucket(bucket).prefix(key).set_continuation_token(token.clone()).send()
+            };
+            let page = self.buckets.read(bucket, list).await.map_err(|error| failure(&error, "list", prefix))?;
             let keys = page.contents().iter().filter_map(|object| object.key());
-            objects.extend(keys.map(|key| Location { bucket: prefix.bucket.clone(), key: key.to_owned() }));
+            objects.extend(keys.map(|key| Location { bucket: bucket.clone(), key: key.to_owned() }));
+            token = page.next_continuation_token.filter(|token| !token.is_empty());
+            if token.is_none() {
+                return Ok(objects);
+            }
         }
-        Ok(objects)
     }
+}
+
+fn upload_failure<E: ProvideErrorMetadata + Error + 'static>(
+    error: &SdkError<E>,
+    file: &Path,
+    to: &Location,
+) -> Failure {
+    match (error, error.source()) {
+        (SdkError::ConstructionFailure(_), Some(cause)) => unreadable(file, cause),
+        _ => failure(error, "write", to),
+    }
+}
+
+fn no_object(at: &Location) -> Failure {
+    Failure::not_found(format!("there is no object {at}")).hint("check the key; a prefix needs a trailing `/`")
 }
 
 fn unreadable(file: &Path, error: &dyn Error) -> Failure {
@@ -188,13 +257,17 @@ fn broken_off(from: &Location, error: &dyn Error) -> Failure {
     Failure::local(format!("can't read {from}: {error}")).hint("the download was interrupted; run the command again")
 }
 
-fn failure<E: ProvideErrorMetadata + Error + 'static>(error: &E, what: &str, at: &Location) -> Failure {
+fn failure<E: ProvideErrorMetadata + Error + 'static>(error: &SdkError<E>, what: &str, at: &Location) -> Failure {
     match error.code() {
-        Some("NoSuchKey" | "NotFound") => Failure::not_found(format!("there is no object {at}")).hint("check the key; a prefix needs a trailing `/`"),
+        Some("NoSuchKey" | "NotFound") => no_object(at),
         Some("NoSuchBucket") => Failure::not_found(format!("there is no bucket `{}`", at.bucket)).hint("check its name, and that AWS_ENDPOINT_URL_S3 and AWS_REGION are those of this grid"),
-        Some(code @ ("AccessDenied" | "InvalidAccessKeyId" | "SignatureDoesNotMatch")) => {
-            Failure::denied(format!("can't {what} {at}: {code}")).hint("S3 is called with your own credentials: check AWS_PROFILE or AWS_ACCESS_KEY_ID, and the bucket's policy")
-        }
+        Some("ExpiredToken" | "TokenRefreshRequired") => Failure::local(format!("can't {what} {at}: your AWS credentials have expired")).hint("renew them, for example with `aws sso login`"),
+        Some("RequestTimeTooSkewed") => Failure::local(format!("can't {what} {at}: this machine's clock is wrong")).hint("set the clock; S3 allows a difference of 15 minutes"),
+        _ if status(error) == Some(403) => match Denial::of(error) {
+            denial @ Denial::Archived => Failure::local(format!("can't {what} {at}: {denial}")).hint("a restore takes minutes to hours"),
+            denial @ Denial::Key(_) => Failure::denied(format!("can't {what} {at}: {denial}")).hint("your AWS identity needs kms:Decrypt and kms:GenerateDataKey in its own policy and in the key's"),
+            denial => Failure::denied(format!("can't {what} {at}: {denial}")).hint("S3 is called with your own credentials: check AWS_PROFILE or AWS_ACCESS_KEY_ID, and the bucket's policy; a requester-pays bucket needs `--requester-pays`"),
+        },
         _ => Failure::local(format!("can't {what} {at}: {}", with_causes(error)))
             .hint("AWS_ENDPOINT_URL_S3, AWS_REGION and credentials come from the environment; `eval \"$(millgrid dev env)\"` sets them for a local grid"),
     }

@@ -7,6 +7,7 @@ pub mod image;
 pub mod job_file;
 pub mod needs;
 pub mod options;
+pub mod overwrites;
 pub mod placeholders;
 pub mod preview;
 pub mod retrying;

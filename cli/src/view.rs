@@ -16,6 +16,7 @@ pub mod forecast;
 pub mod history;
 pub mod job;
 pub mod license;
+pub mod overwrites;
 pub mod owner;
 pub mod plan;
 pub mod pool;

@@ -2,7 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::{context::Context, destination, failure::Failure, s3::Location};
+use crate::{
+    context::Context,
+    destination,
+    failure::Failure,
+    s3::{Location, Store},
+};
 
 /// Arguments of cp.
 #[derive(Debug, Clone, clap::Args)]
@@ -21,13 +26,16 @@ pub struct Args {
     /// Copy directories and prefixes recursively
     #[arg(short, long)]
     recursive: bool,
+    /// Accept the charges of a requester-pays bucket: your AWS account pays for the requests and the transfer
+    #[arg(long)]
+    requester_pays: bool,
 }
 
 /// Copies between this machine and S3.
 pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
     match (Location::parse(&args.from)?, Location::parse(&args.to)?) {
-        (None, Some(to)) => upload(Path::new(&args.from), to, args.recursive, context).await,
-        (Some(from), None) => download(from, Path::new(&args.to), args.recursive, context).await,
+        (None, Some(to)) => upload(Path::new(&args.from), to, &args, context).await,
+        (Some(from), None) => download(from, Path::new(&args.to), &args, context).await,
         (Some(_), Some(_)) => {
             Err(Failure::usage("", "both sides are on S3").hint("one side must be a local file or directory"))
         }
@@ -35,9 +43,13 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
     }
 }
 
-async fn upload(from: &Path, to: Location, recursive: bool, context: &Context) -> Result<(), Failure> {
+async fn store(at: &Location, args: &Args, context: &Context) -> Store {
+    context.s3().await.paying_for(args.requester_pays.then(|| at.bucket.clone()))
+}
+
+async fn upload(from: &Path, to: Location, args: &Args, context: &Context) -> Result<(), Failure> {
     let metadata = std::fs::metadata(from).map_err(|error| Failure::file("read", from, &error))?;
-    let store = context.s3().await;
+    let store = store(&to, args, context).await;
     if !metadata.is_dir() {
         let name = from.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         let to = if to.is_prefix() { to.join(&name) } else { to };
@@ -45,7 +57,7 @@ async fn upload(from: &Path, to: Location, recursive: bool, context: &Context) -
         context.note(&format!("{} -> {to}", from.display()));
         return Ok(());
     }
-    if !recursive {
+    if !args.recursive {
         return Err(
             Failure::usage("", format!("`{}` is a directory", from.display())).hint("pass `-r` to copy it recursively")
         );
@@ -61,9 +73,9 @@ async fn upload(from: &Path, to: Location, recursive: bool, context: &Context) -
     Ok(())
 }
 
-async fn download(from: Location, to: &Path, recursive: bool, context: &Context) -> Result<(), Failure> {
-    let store = context.s3().await;
-    if !from.is_prefix() && !recursive {
+async fn download(from: Location, to: &Path, args: &Args, context: &Context) -> Result<(), Failure> {
+    let store = store(&from, args, context).await;
+    if !from.is_prefix() && !args.recursive {
         let name = from.key.rsplit('/').next().unwrap_or_default();
         let folder = to.is_dir() || to.as_os_str().to_string_lossy().ends_with('/');
         let file = if folder { to.join(name) } else { to.to_owned() };

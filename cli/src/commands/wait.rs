@@ -168,6 +168,7 @@ fn show(awaited: &[Awaited], jobs: &BTreeMap<u64, Job>, any: bool, context: &Con
         if remarks {
             note_reuse(job, context);
         }
+        warn_of_overwrites(job, context);
         if let Some(why) = why(job).filter(|_| remarks) {
             context.note(&why);
         }
@@ -192,6 +193,13 @@ pub async fn for_job(grid: &client::Grid, id: u64, mut changed: impl FnMut(&Job)
 pub fn note_reuse(job: &Job, context: &Context) {
     if let Some(reused) = view::job::reused(job) {
         context.note(&format!("job {} reused {reused}", job.id));
+    }
+}
+
+/// Warns if tasks of a job have overwritten each other's outputs.
+pub fn warn_of_overwrites(job: &Job, context: &Context) {
+    if let Some(overwritten) = view::overwrites::describe(job) {
+        context.note(&format!("warning: in job {}, {overwritten}", job.id));
     }
 }
 

@@ -27,6 +27,9 @@ pub struct Args {
     /// The output directory; created if it is missing. Existing files with the same names are overwritten
     #[arg(long, value_name = "DIR")]
     to: PathBuf,
+    /// Accept the charges of requester-pays buckets: your AWS account pays for the requests and the transfer
+    #[arg(long)]
+    requester_pays: bool,
 }
 
 /// Downloads outputs to the paths that they had in their task's directory.
@@ -43,6 +46,8 @@ pub async fn run(args: Args, grid: &client::Grid, context: &Context) -> Result<u
         downloads.push((from, destination::below(&args.to, path)?, object.etag.trim_matches('"')));
     }
     let store = context.s3().await;
+    let store =
+        store.paying_for(downloads.iter().filter(|_| args.requester_pays).map(|(from, ..)| from.bucket.clone()));
     let all = stream::iter(downloads).map(Ok).try_for_each_concurrent(PARALLEL, async |(from, file, etag)| {
         let found = store.get(&from, &file).await?;
         if !etag.is_empty() && found.is_some_and(|found| found.trim_matches('"') != etag) {

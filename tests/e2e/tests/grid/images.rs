@@ -161,7 +161,7 @@ fn a_hostile_image_gains_nothing() {
 
     let refused = |words| run(&grid, &image, &[], ":").exits(125).complains(&[words]);
     layout.image(&[&programs, &layout.layer("mknod null c 1 3")], json!({}));
-    refused("device node");
+    run(&grid, &image, &[], "test ! -e /null").ok();
     let changed = layout.layer("touch a");
     let manifest = layout.image(&[&programs, &changed], json!({}));
     for blob in [&changed, &manifest] {

@@ -51,6 +51,7 @@ mod readme;
 mod reclaims;
 mod releases;
 mod requests;
+mod results;
 mod retries;
 mod reuse;
 mod rights;
