@@ -18,12 +18,14 @@ file. An unknown key is an error. [Deploy on your own machines](../deploy/self-m
 
 TABLES = {
     "coordinator": """\
-Two kinds of tables have no flags:
+Three kinds of tables have no flags:
 
 - `[[pool]]` describes the largest machine of a pool with `name`, `cpu_milli`, `memory_mib`, `gpus` and `scratch_gib`.
   Jobs that fit no pool are rejected.
 - `[[aws_role]]` lets the instances of an IAM role [join as workers](../deploy/authentication.md), with `arn`, `pool`
-  and `labels`.""",
+  and `labels`.
+- `[[oidc_provider]]` adds [an identity provider](../deploy/authentication.md#several-providers), with `alias`, `issuer`
+  and the other `oidc_` keys without that prefix.""",
     "worker": "The table `[labels]` has no flag. It sets the worker's labels, which jobs match with constraints.",
 }
 
