@@ -7,7 +7,7 @@ import shutil
 import subprocess
 import sys
 
-PROGRAMS = ["millgrid", "millgrid-coordinator", "millgrid-worker", "millgrid-machine"]
+PROGRAMS = ["millgrid", "millgrid-coordinator", "millgrid-worker", "millgrid-machine", "uv"]
 TOOLS = ["blkid", "mdadm", "mkfs.ext4", "mkfs.xfs", "mount.efs", "mount.nfs4", "nft"]
 UNITS = sorted(path.name for path in pathlib.Path("/etc/systemd/system").glob("millgrid-*.service"))
 
@@ -43,7 +43,8 @@ def checks():
     for tool in TOOLS:
         yield f"{tool} is there", (shutil.which(tool) is not None, "install its package")
     for unit in UNITS:
-        yield f"{unit} starts at boot", is_enabled(unit)
+        if "[Install]" in pathlib.Path("/etc/systemd/system", unit).read_text():
+            yield f"{unit} starts at boot", is_enabled(unit)
     yield "there are units", (len(UNITS) >= 4, str(UNITS))
     yield "the units are right", run("systemd-analyze", "verify", *UNITS)
     yield "tasks can be kept from the metadata", run("nft", "--check", "--file", "/etc/nftables/millgrid.nft")

@@ -1,5 +1,4 @@
-# The shortest way to a grid: docs/deploy/aws.md goes it step by step. Whoever wants more writes a root of her own around modules/grid, as
-# examples/ do.
+# The root module that `millgrid aws up` applies. For more control, write your own around modules/grid, as examples/ do.
 
 provider "aws" {
   region = var.region
@@ -12,8 +11,23 @@ provider "aws" {
 module "grid" {
   source = "./modules/grid"
 
-  name      = var.name
-  image     = var.image
-  authority = file(var.authority_file)
-  pools     = var.pools
+  name                 = var.name
+  image                = var.image
+  authority            = file(var.authority_file)
+  pools                = var.pools
+  release              = var.release
+  architecture         = var.architecture
+  declare_pools        = var.declare_pools
+  allow                = var.allow
+  coordinators         = var.coordinators
+  network              = var.network
+  shared_files         = var.shared_files
+  emails               = var.emails
+  permissions_boundary = var.permissions_boundary
+  grant_ebs_key        = var.grant_ebs_key
+  keep_data            = var.keep_data
+  data_only            = var.data_only
+
+  # volumes.tf deletes them.
+  keep_volumes = var.delete_volumes
 }

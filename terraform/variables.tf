@@ -16,7 +16,20 @@ variable "name" {
 
 variable "image" {
   type        = string
-  description = "Id of the machine image that packer/ made in this region."
+  default     = null
+  description = "Id of the machine image that packer/ made in this region; null: machines boot stock Amazon Linux 2023 and install `release`."
+}
+
+variable "release" {
+  type        = string
+  default     = null
+  description = "Path of a .tar.gz with the four programs in `bin/` and the directory `packer/`."
+}
+
+variable "architecture" {
+  type        = string
+  default     = "amd64"
+  description = "Architecture of `release`: amd64 or arm64."
 }
 
 variable "authority_file" {
@@ -26,16 +39,80 @@ variable "authority_file" {
 }
 
 variable "pools" {
-  type = map(object({
-    instance_types = list(string)
-    max_size       = number
-    spot           = optional(bool, false)
-    metrics_mode   = optional(bool, false)
-    sandbox        = optional(string, "auto")
-    task_logs      = optional(bool, false)
-  }))
+  type = any
   default = {
     cpu = { instance_types = ["m7i.xlarge", "m7a.xlarge", "m6i.xlarge", "m6a.xlarge"], max_size = 10, spot = true }
   }
-  description = "Kinds of machines for tasks, by their names; modules/grid says what else can be said of them."
+  description = "Kinds of machines for tasks, by their names; modules/grid lists their settings."
+}
+
+variable "declare_pools" {
+  type        = bool
+  default     = null
+  description = "Whether coordinators learn the pools from Parameter Store; null: yes with `release`."
+}
+
+variable "allow" {
+  type        = list(string)
+  default     = []
+  description = "Addresses on the internet that reach the client port, through a second, public load balancer."
+}
+
+variable "coordinators" {
+  type        = any
+  default     = {}
+  description = "The coordinators' instance type, disks and configuration, as in modules/grid."
+}
+
+variable "network" {
+  type        = any
+  default     = {}
+  description = "The VPC's addresses, zones and NAT gateways, as in modules/grid."
+}
+
+variable "shared_files" {
+  type        = any
+  default     = null
+  description = "An EFS file system for all workers, as in modules/grid; null: none."
+}
+
+variable "emails" {
+  type        = set(string)
+  default     = []
+  description = "Addresses that get the alarms."
+}
+
+variable "permissions_boundary" {
+  type        = string
+  default     = null
+  description = "ARN of the permissions boundary of all roles."
+}
+
+variable "grant_ebs_key" {
+  type        = bool
+  default     = true
+  description = "Whether Auto Scaling is granted the account's default EBS key, if that is customer-managed."
+}
+
+variable "keep_data" {
+  type        = bool
+  default     = false
+  description = "Whether `destroy` refuses to delete the bucket, its key, shared files and the coordinators' volumes."
+}
+
+variable "data_only" {
+  type        = bool
+  default     = false
+  description = "Whether `apply` removes everything except those. Setting it back resumes the grid."
+}
+
+variable "delete_volumes" {
+  type        = bool
+  default     = false
+  description = "Set it for a last `apply` and the `destroy` after it, to delete the machines' volumes without the AWS CLI. Any later `apply` without it deletes them too."
+
+  validation {
+    condition     = !var.delete_volumes || (var.data_only && !var.keep_data)
+    error_message = "delete_volumes needs data_only = true and keep_data = false."
+  }
 }

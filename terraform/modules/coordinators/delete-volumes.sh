@@ -2,6 +2,14 @@
 # Deletes the volumes of the slots in $SLOTS (with commas between) once their machines have let them go.
 set -euo pipefail
 
+# A provisioner can't use the provider's credentials. With those of another account, it would delete another grid's volumes.
+account=$(aws sts get-caller-identity --query Account --output text) || account=none
+if [ "$account" != "$ACCOUNT" ]; then
+  echo "cannot delete the volumes of $SLOTS: the AWS CLI's account is $account, and the grid's is ${ACCOUNT:-unknown until the next apply};" \
+    "set AWS_PROFILE, or destroy with delete_volumes, which needs no CLI (terraform/README.md)" >&2
+  exit 1
+fi
+
 of_slots=(--filters "Name=tag:millgrid:slot,Values=$SLOTS" --query 'Volumes[].VolumeId' --output text)
 volumes=$(aws ec2 describe-volumes "${of_slots[@]}")
 [ -n "$volumes" ] || exit 0

@@ -4,6 +4,7 @@ data "aws_caller_identity" "me" {}
 data "aws_region" "here" {}
 
 locals {
+  slots = { for name, slot in var.slots : name => slot if !var.data_only }
   # A slot's files: the renewer by which it signs its own certificates, and the authority by which it lets callers in.
   secrets = {
     for slot in keys(var.slots) : slot => {
@@ -36,38 +37,45 @@ locals {
       fleet_command = "millgrid-machine fleet"
     }, var.config)
   }
+  toml = {
+    for slot in keys(local.slots) : slot => templatefile("${path.module}/user-data.toml.tftpl", {
+      slot           = "${var.name}/${slot}"
+      log_group      = var.log_group
+      volume         = { for key, value in var.volume : key => value if value != null && !contains(["gib", "type"], key) }
+      size_gib       = var.volume.gib
+      type           = var.volume.type
+      files          = merge(var.files, { "ca.pem" = var.authority })
+      secrets        = local.secrets[slot]
+      config         = local.config[slot]
+      oidc_providers = var.oidc_providers
+      worker_roles   = var.worker_roles
+      labels         = var.worker_labels
+    })
+  }
 }
 
 # The address of a slot, which its certificate's names lead to. It goes from machine to machine.
 resource "aws_network_interface" "slot" {
-  for_each = var.slots
+  for_each = local.slots
 
   description     = "Coordinator ${each.key} of Millgrid ${var.name}"
   subnet_id       = each.value.subnet_id
-  security_groups = [aws_security_group.this.id]
+  security_groups = [aws_security_group.this[0].id]
 
   tags = { Name = "${var.name}-${each.key}" }
 }
 
 resource "aws_launch_template" "slot" {
-  for_each = var.slots
+  for_each = local.slots
 
   name                   = "${var.name}-${each.key}"
   description            = "Coordinator ${each.key} of Millgrid ${var.name}"
   image_id               = var.image
   instance_type          = var.instance_type
   update_default_version = true
-  user_data = base64encode(templatefile("${path.module}/user-data.toml.tftpl", {
-    slot         = "${var.name}/${each.key}"
-    volume       = { for key, value in var.volume : key => value if value != null && !contains(["gib", "type"], key) }
-    size_gib     = var.volume.gib
-    type         = var.volume.type
-    files        = merge(var.files, { "ca.pem" = var.authority })
-    secrets      = local.secrets[each.key]
-    config       = local.config[each.key]
-    worker_roles = var.worker_roles
-    labels       = var.worker_labels
-  }))
+  user_data = base64encode(
+    var.installer == null ? local.toml[each.key] : join("", [var.installer.before, local.toml[each.key], var.installer.after])
+  )
 
   iam_instance_profile {
     name = each.value.instance_profile
@@ -109,26 +117,38 @@ resource "aws_launch_template" "slot" {
   }
 }
 
-resource "aws_autoscaling_group" "slot" {
-  for_each = var.slots
+# A module's `depends_on` can't express this order: DNS and the load balancer need the interfaces, and the machines need both.
+resource "terraform_data" "prerequisites" {
+  input = var.launch_after
+}
 
-  name               = "${var.name}-${each.key}"
-  min_size           = 1
-  max_size           = 1
-  availability_zones = [each.value.zone]
+resource "aws_autoscaling_group" "slot" {
+  for_each = local.slots
+
+  name                    = "${var.name}-${each.key}"
+  availability_zones      = [each.value.zone]
+  service_linked_role_arn = var.autoscaling_role_arn
+
+  # Auto Scaling launches a replacement while the old instance still holds the interface, and retries with a growing delay.
+  # A planned replacement avoids that delay by passing through zero.
+  min_size         = 0
+  desired_capacity = 1
+  max_size         = 1
+
+  # A failed launch, such as one over the vCPU quota, fails `apply` with Auto Scaling's own message.
+  wait_for_capacity_timeout = "10m"
 
   # The load balancer's opinion steers connections. It never ends a machine: where most coordinators are unwell, none may go.
   health_check_type         = "EC2"
   health_check_grace_period = 300
   enabled_metrics           = ["GroupInServiceInstances"]
-  wait_for_capacity_timeout = "0"
 
   launch_template {
     id      = aws_launch_template.slot[each.key].id
     version = "$Latest"
   }
 
-  # The former machine gives the volume and the address back before the next one starts.
+  # An instance refresh must terminate before it launches: the slot has one interface and one volume.
   instance_maintenance_policy {
     min_healthy_percentage = 0
     max_healthy_percentage = 100
@@ -148,5 +168,11 @@ resource "aws_autoscaling_group" "slot" {
     propagate_at_launch = false
   }
 
-  depends_on = [terraform_data.volumes]
+  depends_on = [
+    aws_vpc_security_group_egress_rule.own,
+    aws_vpc_security_group_egress_rule.services,
+    aws_vpc_security_group_ingress_rule.own,
+    terraform_data.prerequisites,
+    terraform_data.volumes,
+  ]
 }

@@ -1,6 +1,6 @@
 output "security_group_id" {
   description = "The coordinators' security group."
-  value       = aws_security_group.this.id
+  value       = one(aws_security_group.this[*].id)
 }
 
 output "addresses" {
@@ -16,4 +16,9 @@ output "groups" {
 output "volumes" {
   description = "Values of the tag `millgrid:slot`, by which the coordinators' volumes are found."
   value       = [for slot in sort(keys(var.slots)) : "${var.name}/${slot}"]
+}
+
+output "launch_templates" {
+  description = "The id and the current version of each coordinator's launch template."
+  value       = { for slot, template in aws_launch_template.slot : slot => { id = template.id, version = template.latest_version } }
 }

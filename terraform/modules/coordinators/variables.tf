@@ -124,6 +124,21 @@ variable "config" {
   }
 }
 
+variable "oidc_providers" {
+  type = list(object({
+    alias          = string
+    issuer         = string
+    client_id      = optional(string)
+    client_secret  = optional(string)
+    redirect_ports = optional(list(number))
+    audience       = optional(string)
+    groups_claim   = optional(string)
+    algorithms     = optional(list(string))
+  }))
+  default     = []
+  description = "Further OIDC issuers, each an `[[oidc_provider]]` table (docs/deploy/authentication.md)."
+}
+
 variable "files" {
   type        = map(string)
   default     = {}
@@ -160,5 +175,35 @@ variable "tags" {
 variable "keep_volumes" {
   type        = bool
   default     = false
-  description = "Whether the slots' volumes stay when everything else is destroyed. Deleting them needs the AWS command line."
+  description = "Whether the slots' volumes stay when everything else is destroyed. Deleting them needs the AWS CLI, logged in to the provider's account."
+}
+
+variable "installer" {
+  type        = object({ before = string, after = string })
+  default     = null
+  description = "For an image without Millgrid: the script of modules/boot, which the machine's TOML is put into."
+}
+
+variable "log_group" {
+  type        = string
+  default     = null
+  description = "The log group to which a machine reports a failed boot; null: its console only."
+}
+
+variable "autoscaling_role_arn" {
+  type        = string
+  default     = null
+  description = "The service-linked role with which Auto Scaling launches machines; null: the account's default one."
+}
+
+variable "launch_after" {
+  type        = list(string)
+  default     = []
+  description = "Attributes of resources that must exist before the first machine starts, such as DNS records."
+}
+
+variable "data_only" {
+  type        = bool
+  default     = false
+  description = "Whether to remove everything except the slots' volumes."
 }

@@ -17,9 +17,10 @@ locals {
 
 resource "aws_route53_record" "grid" {
   # checkov:skip=CKV2_AWS_23:It leads to the load balancer, which is another module's.
-  zone_id = local.zone_id
-  name    = "grid.${var.domain}"
-  type    = "A"
+  zone_id         = local.zone_id
+  name            = "grid.${var.domain}"
+  type            = "A"
+  allow_overwrite = var.zone_id == null
 
   alias {
     name                   = var.load_balancer.dns_name
@@ -32,9 +33,10 @@ resource "aws_route53_record" "coordinator" {
   # checkov:skip=CKV2_AWS_23:They lead to the coordinators' interfaces, which are another module's.
   for_each = var.addresses
 
-  zone_id = local.zone_id
-  name    = "${each.key}.${var.domain}"
-  type    = "A"
-  ttl     = 60
-  records = [each.value]
+  zone_id         = local.zone_id
+  name            = "${each.key}.${var.domain}"
+  type            = "A"
+  allow_overwrite = var.zone_id == null
+  ttl             = 60
+  records         = [each.value]
 }

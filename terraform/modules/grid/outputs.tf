@@ -25,10 +25,70 @@ output "vpc_id" {
 
 output "alarms_topic_arn" {
   description = "Where alarms go."
-  value       = module.observability.topic_arn
+  value       = var.data_only ? null : module.observability[0].topic_arn
 }
 
 output "file_system" {
   description = "The shared file system; null if there is none."
   value       = module.storage.file_system
+}
+
+output "public_endpoint" {
+  description = "The URL of the grid for the addresses in `allow`; null without any."
+  value       = one([for balancer in module.public_load_balancer : "https://${balancer.dns_name}:7070"])
+}
+
+output "tunnel" {
+  description = "The Session Manager document that forwards the client port, and the IAM policy that allows only that."
+  value       = var.data_only ? null : module.iam[0].tunnel
+}
+
+output "coordinator_groups" {
+  description = "The Auto Scaling group of each coordinator."
+  value       = module.coordinators.groups
+}
+
+output "pool_groups" {
+  description = "The Auto Scaling group of each pool."
+  value       = { for name, pool in module.pool : name => pool.group }
+}
+
+output "launch_templates" {
+  description = "The id and the current version of the launch template of each coordinator and pool. An instance with another version is outdated."
+  value       = merge(module.coordinators.launch_templates, { for name, pool in module.pool : name => pool.launch_template })
+}
+
+output "release_sha256" {
+  description = "The checksum of `release`; null if no machine installs it."
+  value       = try(local.checksums[var.release], null)
+}
+
+output "kms_key_arn" {
+  description = "The key that encrypts the bucket, the logs and the shared files."
+  value       = module.storage.kms_key_arn
+}
+
+output "log_groups" {
+  description = "The log groups of coordinators and workers."
+  value       = var.data_only ? {} : module.observability[0].log_groups
+}
+
+output "facts" {
+  description = "What quotas and the idle cost depend on, known at plan time. Sizes are those of one machine, and of a pool's largest type."
+  value = var.data_only ? null : {
+    account        = data.aws_caller_identity.me.account_id
+    zones          = local.zones
+    nat_gateways   = !local.own_network ? 0 : var.network.nat == "each" ? length(local.zones) : 1
+    load_balancers = length(var.allow) > 0 ? 2 : 1
+    ebs_key        = local.ebs_key
+    coordinators = {
+      instance_type = local.coordinator_type
+      count         = length(local.slots)
+      vcpus         = local.types[local.coordinator_type].vcpus
+      disk_gib      = var.coordinators.root.gib + var.coordinators.volume.gib
+    }
+    pools = {
+      for name, pool in local.pools : name => merge(local.shapes[name], { spot = pool.spot, min_size = pool.min_size, max_size = pool.max_size })
+    }
+  }
 }

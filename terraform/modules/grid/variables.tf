@@ -10,12 +10,46 @@ variable "name" {
 
 variable "image" {
   type        = string
-  description = "Id of the machine image that packer/ makes."
+  default     = null
+  description = "Id of the machine image that packer/ makes; null: machines boot stock Amazon Linux 2023 and install `release`."
 
   validation {
-    condition     = can(regex("^ami-[0-9a-f]{8,17}$", var.image))
+    condition     = var.image == null || can(regex("^ami-[0-9a-f]{8,17}$", var.image))
     error_message = "Give the id of an image, such as ami-0123456789abcdef0."
   }
+
+  validation {
+    condition     = var.image != null || var.release != null || var.data_only
+    error_message = "Set `release` to the path of a release tarball, or `image` to an image that packer/ made."
+  }
+}
+
+variable "release" {
+  type        = string
+  default     = null
+  description = "Path of a .tar.gz with the four programs in `bin/` and the directory `packer/`. It is uploaded to the grid's bucket, and machines without an image install it at boot."
+
+  validation {
+    condition     = var.release == null || var.data_only ? true : try(fileexists(var.release), false)
+    error_message = "There is no file at this path."
+  }
+}
+
+variable "architecture" {
+  type        = string
+  default     = "amd64"
+  description = "Architecture of `release`: amd64 or arm64. It chooses the coordinators' default instance type."
+
+  validation {
+    condition     = contains(["amd64", "arm64"], var.architecture)
+    error_message = "Write amd64 or arm64."
+  }
+}
+
+variable "declare_pools" {
+  type        = bool
+  default     = null
+  description = "Whether coordinators learn the pools from Parameter Store, instead of from `millgrid pool create`; null: yes with `release`. Images must be as new as these modules."
 }
 
 variable "authority" {
@@ -30,31 +64,64 @@ variable "authority" {
 
 variable "pools" {
   type = map(object({
-    instance_types = list(string)
-    max_size       = number
-    spot           = optional(bool, false)
-    metrics_mode   = optional(bool, false)
-    image          = optional(string)
-    root           = optional(object({ device = optional(string, "/dev/xvda"), gib = optional(number, 100) }), {})
-    scratch_gib    = optional(number, 0)
-    labels         = optional(map(string), {})
-    config         = optional(map(string), {})
-    outward_ports  = optional(set(number), [80, 443])
-    tasks_use_role = optional(bool, false)
-    sandbox        = optional(string, "auto")
-    task_logs      = optional(bool, false)
-    read           = optional(list(string), [])
-    write          = optional(list(string), [])
-    kms_key_arns   = optional(list(string), [])
-    secrets        = optional(list(string), [])
-    shared_files   = optional(bool, true)
+    instance_types    = list(string)
+    max_size          = number
+    spot              = optional(bool, false)
+    metrics_mode      = optional(bool, false)
+    min_size          = optional(number, 0)
+    idle_seconds      = optional(number)
+    image             = optional(string)
+    release           = optional(string)
+    base_image        = optional(string)
+    packages          = optional(list(string), [])
+    pythons           = optional(list(string), ["3.10", "3.11", "3.12", "3.13", "3.14"])
+    ecr_repositories  = optional(list(string), [])
+    image_mirrors     = optional(list(string), [])
+    s3_requester_pays = optional(list(string), [])
+    root              = optional(object({ device = optional(string, "/dev/xvda"), gib = optional(number, 100) }), {})
+    scratch_gib       = optional(number, 0)
+    labels            = optional(map(string), {})
+    config            = optional(map(string), {})
+    outward_ports     = optional(set(number), [80, 443])
+    tasks_use_role    = optional(bool, false)
+    sandbox           = optional(string, "auto")
+    task_logs         = optional(bool, false)
+    read              = optional(list(string), [])
+    write             = optional(list(string), [])
+    kms_key_arns      = optional(list(string), [])
+    secrets           = optional(list(string), [])
+    shared_files      = optional(bool, true)
   }))
   description = <<-TEXT
     Kinds of machines for tasks, by their names. `instance_types` of one shape; `max_size`, the most machines; `spot`, for about a third of the
     price; `read` and `write`, folders of S3 beside the grid's own bucket, as BUCKET/PREFIX/, with the keys of these buckets; `secrets`,
     parameters that jobs may have; `sandbox`, as auto, required or off; `task_logs`, for a copy of what tasks write in CloudWatch Logs;
     `labels` of its workers. modules/pool says more of the others.
+
+    `ecr_repositories`, `image_mirrors` and `s3_requester_pays` are the worker's keys. A repository of this account and region needs only its name.
+    With `declare_pools`: `min_size`, and `idle_seconds` before an idle machine is stopped (null: automatic).
+    Without an image: the pool's own `release`, for another architecture; `base_image`, `packages` and `pythons`, as in modules/boot.
   TEXT
+
+  validation {
+    condition     = alltrue(flatten([for pool in values(var.pools) : [for entry in pool.ecr_repositories : can(regex("^[a-z0-9._/-]*[a-z0-9*](=(queue|owner):.+)?$", entry))]]))
+    error_message = "Write ECR repositories as NAME or ACCOUNT.dkr.ecr.REGION.amazonaws.com/NAME. NAME may end in *, and =queue:QUEUE or =owner:IDENTITY may follow."
+  }
+
+  validation {
+    condition     = alltrue([for pool in values(var.pools) : length(pool.instance_types) > 0])
+    error_message = "Give each pool at least one instance type."
+  }
+
+  validation {
+    condition     = alltrue([for pool in values(var.pools) : pool.min_size >= 0 && pool.min_size <= pool.max_size && floor(pool.min_size) == pool.min_size])
+    error_message = "Give a min_size from 0 to the pool's max_size."
+  }
+
+  validation {
+    condition     = alltrue([for pool in values(var.pools) : can(regex("^[0-9]{1,5}$", coalesce(pool.idle_seconds, 0))) && coalesce(pool.idle_seconds, 0) <= 86400])
+    error_message = "Give idle_seconds from 0 to 86400."
+  }
 
   validation {
     condition     = alltrue([for name in keys(var.pools) : can(regex("^[a-z][a-z0-9-]{0,30}$", name)) && !can(regex("^c[0-9]$", name))])
@@ -82,19 +149,25 @@ variable "owner_folders" {
 
 variable "network" {
   type = object({
-    cidr           = optional(string, "10.20.0.0/16")
-    zones          = optional(list(string))
-    nat            = optional(string, "one")
-    flow_logs_days = optional(number, 0)
+    cidr             = optional(string, "10.20.0.0/16")
+    zones            = optional(list(string))
+    nat              = optional(string, "each")
+    exclude_zone_ids = optional(list(string), [])
+    flow_logs_days   = optional(number, 0)
   })
   default     = {}
-  description = "The VPC that is made: its addresses, its zones (the region's first three), `one` NAT gateway or one for `each` zone, and for how long its connections are logged."
+  description = "The VPC that is made: its addresses, its zones (the region's first three, without `exclude_zone_ids`), a NAT gateway for `each` zone or only `one`, and for how long its connections are logged."
 }
 
 variable "existing_network" {
-  type        = object({ vpc_id = string, subnets = map(string), load_balancer_subnets = optional(map(string)) })
+  type = object({
+    vpc_id                       = string
+    subnets                      = map(string)
+    load_balancer_subnets        = optional(map(string))
+    public_load_balancer_subnets = optional(map(string), {})
+  })
   default     = null
-  description = "A VPC of yours in place of a new one, with a subnet for each of two or three zones. From these AWS has to be reached, over NAT or endpoints. Give the load balancer subnets of its own in the same zones: a machine that shares them can choose the address that audit and bounds see."
+  description = "A VPC of yours in place of a new one, with a subnet for each of two or three zones. From these AWS has to be reached, over NAT or endpoints. Give the load balancer subnets of its own in the same zones: a machine that shares them can choose the address that audit and bounds see. The same holds for `public_load_balancer_subnets`, which `allow` needs."
 
   validation {
     condition     = var.existing_network == null ? true : length(var.existing_network.subnets) >= 2 && length(var.existing_network.subnets) <= 3
@@ -113,6 +186,22 @@ variable "client_cidrs" {
   }
 }
 
+variable "allow" {
+  type        = list(string)
+  default     = []
+  description = "Addresses on the internet that reach the client port, through a second, public load balancer; empty: there is none."
+
+  validation {
+    condition     = length(var.allow) <= 50 && alltrue([for cidr in var.allow : can(cidrnetmask(cidr))])
+    error_message = "Give at most 50 blocks of IPv4 addresses, such as 203.0.113.7/32."
+  }
+
+  validation {
+    condition     = length(var.allow) == 0 || try(length(var.existing_network.public_load_balancer_subnets) > 0, true)
+    error_message = "In your own VPC, `allow` needs existing_network.public_load_balancer_subnets."
+  }
+}
+
 variable "dns" {
   type        = object({ domain = optional(string), zone_id = optional(string) })
   default     = {}
@@ -121,7 +210,8 @@ variable "dns" {
 
 variable "coordinators" {
   type = object({
-    instance_type = optional(string, "t3.medium")
+    instance_type = optional(string)
+    base_image    = optional(string)
     image         = optional(string)
     root          = optional(object({ device = optional(string, "/dev/xvda"), gib = optional(number, 16) }), {})
     volume = optional(object({
@@ -131,11 +221,12 @@ variable "coordinators" {
       throughput = optional(number)
       kms_key    = optional(string)
     }), {})
-    config        = optional(map(string), {})
-    metrics_cidrs = optional(list(string), [])
+    config         = optional(map(string), {})
+    metrics_cidrs  = optional(list(string), [])
+    oidc_providers = optional(any, [])
   })
   default     = {}
-  description = "The three coordinators: type, volume, more of their configuration. modules/coordinators says what each is."
+  description = "The three coordinators: type (t3.medium, or t4g.medium on arm64), volume, more of their configuration. modules/coordinators says what each is."
 }
 
 variable "shared_files" {
@@ -195,6 +286,24 @@ variable "keep_data" {
   type        = bool
   default     = false
   description = "Whether the bucket with its key, shared files and the coordinators' volumes stay when the rest is destroyed."
+}
+
+variable "data_only" {
+  type        = bool
+  default     = false
+  description = "Whether `apply` removes everything except the bucket, its key, shared files and the coordinators' volumes. Setting it back resumes the grid."
+}
+
+variable "keep_volumes" {
+  type        = bool
+  default     = false
+  description = "Whether `destroy` leaves the coordinators' volumes to your root module, instead of deleting them with the AWS CLI."
+}
+
+variable "grant_ebs_key" {
+  type        = bool
+  default     = true
+  description = "Whether Auto Scaling is granted the account's default EBS key, if that is customer-managed. Turn it off if the key's policy already allows Auto Scaling and you may not create grants."
 }
 
 variable "deletion_protection" {

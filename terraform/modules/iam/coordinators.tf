@@ -5,7 +5,7 @@ locals {
 data "aws_iam_policy_document" "coordinator" {
   for_each = var.slots
 
-  source_policy_documents = [data.aws_iam_policy_document.machine["coordinators"].json]
+  source_policy_documents = [data.aws_iam_policy_document.machine["coordinators"].json, data.aws_iam_policy_document.volume_keys.json]
 
   statement {
     sid       = "Secrets"
@@ -14,21 +14,29 @@ data "aws_iam_policy_document" "coordinator" {
   }
 
   statement {
+    sid       = "DeclaredPools"
+    actions   = ["ssm:GetParametersByPath"]
+    resources = ["${local.parameters}/${var.name}/pools", "${local.parameters}/${var.name}/pools/*"]
+  }
+
+  statement {
     sid       = "GridObjects"
     actions   = ["s3:GetObject", "s3:PutObject", "s3:DeleteObject"]
     resources = ["${var.bucket_arn}/grid/*"]
   }
 
+  # Clients upload code with URLs that a coordinator has signed.
+  statement {
+    sid       = "Archives"
+    actions   = ["s3:AbortMultipartUpload", "s3:ListMultipartUploadParts"]
+    resources = ["${var.bucket_arn}/grid/archives/*"]
+  }
+
+  # Without a condition on the prefix: with one, S3 may answer 403 instead of 404 for a missing key.
   statement {
     sid       = "GridFolder"
-    actions   = ["s3:ListBucket"]
+    actions   = ["s3:ListBucket", "s3:ListBucketMultipartUploads"]
     resources = [var.bucket_arn]
-
-    condition {
-      test     = "StringLike"
-      variable = "s3:prefix"
-      values   = ["grid/*"]
-    }
   }
 
   dynamic "statement" {
@@ -186,8 +194,7 @@ data "aws_iam_policy_document" "coordinator" {
     actions = ["ec2:CreateFleet"]
     resources = [
       "${local.ec2}:*/*",
-      "arn:${local.partition}:ec2:${data.aws_region.here.region}::image/*",
-      "arn:${local.partition}:ec2:${data.aws_region.here.region}::snapshot/*",
+      "arn:${local.partition}:ec2:${data.aws_region.here.region}::*/*",
     ]
   }
 }

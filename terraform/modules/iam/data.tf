@@ -31,7 +31,7 @@ data "aws_iam_policy_document" "data" {
 
   statement {
     sid       = "Write"
-    actions   = ["s3:PutObject", "s3:AbortMultipartUpload", "s3:DeleteObject"]
+    actions   = ["s3:PutObject", "s3:AbortMultipartUpload", "s3:DeleteObject", "s3:GetObjectVersion"]
     resources = [for folder in local.data_written : "arn:${local.partition}:s3:::${folder}*"]
   }
 
@@ -39,6 +39,12 @@ data "aws_iam_policy_document" "data" {
     sid       = "List"
     actions   = ["s3:ListBucket"]
     resources = [for folder in local.data_read : "arn:${local.partition}:s3:::${split("/", folder)[0]}"]
+  }
+
+  statement {
+    sid       = "UnfinishedUploads"
+    actions   = ["s3:ListBucketMultipartUploads"]
+    resources = [for folder in local.data_written : "arn:${local.partition}:s3:::${split("/", folder)[0]}"]
   }
 
   statement {

@@ -65,16 +65,22 @@ data "aws_iam_policy_document" "machine" {
     resources = ["${local.log_groups}/${each.key}", "${local.log_groups}/${each.key}:*"]
   }
 
-  # The key is asked for by S3 alone.
+  statement {
+    sid       = "Releases"
+    actions   = ["s3:GetObjectVersion"]
+    resources = ["${var.bucket_arn}/releases/*"]
+  }
+
+  # The key is used only through the services that encrypt with it.
   statement {
     sid       = "Encryption"
-    actions   = ["kms:Decrypt", "kms:GenerateDataKey"]
+    actions   = ["kms:Decrypt", "kms:DescribeKey", "kms:GenerateDataKey"]
     resources = [var.kms_key_arn]
 
     condition {
       test     = "StringEquals"
       variable = "kms:ViaService"
-      values   = ["s3.${data.aws_region.here.region}.amazonaws.com"]
+      values   = [for service in ["logs", "s3"] : "${service}.${data.aws_region.here.region}.amazonaws.com"]
     }
   }
 }

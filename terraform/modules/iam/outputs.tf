@@ -17,3 +17,13 @@ output "data_role" {
   description = "The ARN of the role from which owners get credentials; null without `data`."
   value       = local.data_role_arn
 }
+
+output "autoscaling_role_arn" {
+  description = "The service-linked role that may use `root_key_arn`; null without one."
+  value       = one(aws_kms_grant.autoscaling[*].grantee_principal)
+}
+
+output "tunnel" {
+  description = "The Session Manager document that forwards the client port, and the policy that allows only that."
+  value       = { document = aws_ssm_document.tunnel.name, policy_arn = aws_iam_policy.tunnel.arn }
+}

@@ -38,21 +38,22 @@ variable "data" {
 
 variable "pools" {
   type = map(object({
-    read         = optional(list(string), [])
-    write        = optional(list(string), [])
-    kms_key_arns = optional(list(string), [])
-    secrets      = optional(list(string), [])
-    metrics_mode = optional(bool, false)
-    own_volume   = optional(bool, false)
-    task_logs    = optional(bool, false)
-    access_point = optional(object({ file_system_arn = string, arn = string }))
+    read             = optional(list(string), [])
+    write            = optional(list(string), [])
+    kms_key_arns     = optional(list(string), [])
+    secrets          = optional(list(string), [])
+    ecr_repositories = optional(list(object({ account = string, region = string, name = string })), [])
+    metrics_mode     = optional(bool, false)
+    own_volume       = optional(bool, false)
+    task_logs        = optional(bool, false)
+    access_point     = optional(object({ file_system_arn = string, arn = string }))
   }))
   default     = {}
   description = <<-TEXT
     For each pool what its workers reach beside the logs of the grid: folders as `BUCKET/PREFIX/`, to read or to read and write; keys of such
     buckets; parameters of Systems Manager that jobs may have as secrets, as `/PATH`; whether they make a scratch volume; and the access point of
     the shared file system. With `metrics_mode` the coordinators may publish metrics of pools. With `task_logs` workers may write to the
-    log group `/millgrid/NAME/tasks/POOL`.
+    log group `/millgrid/NAME/tasks/POOL`. `ecr_repositories` are those that workers may pull from; a name may end in `*`.
   TEXT
 
   validation {
@@ -72,4 +73,10 @@ variable "permissions_boundary" {
   type        = string
   default     = null
   description = "ARN of a policy that bounds all roles, where your account asks for one."
+}
+
+variable "root_key_arn" {
+  type        = string
+  default     = null
+  description = "The customer-managed key that encrypts root disks, which Auto Scaling is then granted; null: AWS's own."
 }

@@ -10,13 +10,22 @@ locals {
 data "aws_iam_policy_document" "worker" {
   for_each = var.pools
 
-  source_policy_documents = [data.aws_iam_policy_document.machine["workers"].json]
+  source_policy_documents = concat(
+    [data.aws_iam_policy_document.machine["workers"].json],
+    each.value.own_volume ? [data.aws_iam_policy_document.volume_keys.json] : [],
+  )
 
   # Logs and lists of outputs. Backups, members and whatever else is the coordinators' stays out of reach.
   statement {
     sid       = "GridObjects"
     actions   = ["s3:GetObject", "s3:PutObject", "s3:AbortMultipartUpload"]
     resources = ["${var.bucket_arn}/grid/logs/*", "${var.bucket_arn}/grid/manifests/*"]
+  }
+
+  statement {
+    sid       = "Archives"
+    actions   = ["s3:GetObject"]
+    resources = ["${var.bucket_arn}/grid/archives/*"]
   }
 
   # Checkpoints, and copies of the logs of running tasks: workers replace and delete both.
@@ -28,7 +37,7 @@ data "aws_iam_policy_document" "worker" {
 
   statement {
     sid       = "PassingFolders"
-    actions   = ["s3:ListBucket", "s3:ListBucketMultipartUploads"]
+    actions   = ["s3:ListBucket"]
     resources = [var.bucket_arn]
 
     condition {
@@ -36,6 +45,13 @@ data "aws_iam_policy_document" "worker" {
       variable = "s3:prefix"
       values   = ["grid/checkpoints/*", "grid/logs/running/*"]
     }
+  }
+
+  # To abort the uploads that a lost worker left. S3 can't limit this to a prefix.
+  statement {
+    sid       = "UnfinishedUploads"
+    actions   = ["s3:ListBucketMultipartUploads"]
+    resources = distinct(concat([var.bucket_arn], [for folder in each.value.write : "arn:${local.partition}:s3:::${split("/", folder)[0]}"]))
   }
 
   dynamic "statement" {
@@ -53,7 +69,7 @@ data "aws_iam_policy_document" "worker" {
 
     content {
       sid       = "Write"
-      actions   = ["s3:PutObject", "s3:AbortMultipartUpload"]
+      actions   = ["s3:PutObject", "s3:AbortMultipartUpload", "s3:GetObjectVersion"]
       resources = [for folder in each.value.write : "arn:${local.partition}:s3:::${folder}*"]
     }
   }
@@ -63,7 +79,7 @@ data "aws_iam_policy_document" "worker" {
 
     content {
       sid       = "List${replace(title(replace(statement.key, "/[.-]/", " ")), " ", "")}"
-      actions   = ["s3:ListBucket", "s3:ListBucketMultipartUploads"]
+      actions   = ["s3:ListBucket"]
       resources = ["arn:${local.partition}:s3:::${statement.key}"]
 
       condition {
@@ -107,6 +123,37 @@ data "aws_iam_policy_document" "worker" {
         variable = "elasticfilesystem:AccessPointArn"
         values   = [statement.value.arn]
       }
+    }
+  }
+
+  dynamic "statement" {
+    for_each = each.value.access_point == null ? [] : [each.value.access_point]
+
+    content {
+      sid       = "FindSharedFiles"
+      actions   = ["elasticfilesystem:DescribeAccessPoints", "elasticfilesystem:DescribeFileSystems", "elasticfilesystem:DescribeMountTargets"]
+      resources = [statement.value.file_system_arn, statement.value.arn]
+    }
+  }
+
+  # AWS knows no resources for the login. It gives access to no repository by itself.
+  dynamic "statement" {
+    for_each = length(each.value.ecr_repositories) > 0 ? [1] : []
+
+    content {
+      sid       = "RegistryLogin"
+      actions   = ["ecr:GetAuthorizationToken"]
+      resources = ["*"]
+    }
+  }
+
+  dynamic "statement" {
+    for_each = length(each.value.ecr_repositories) > 0 ? [each.value.ecr_repositories] : []
+
+    content {
+      sid       = "Images"
+      actions   = ["ecr:BatchGetImage", "ecr:GetDownloadUrlForLayer"]
+      resources = [for repository in statement.value : "arn:${local.partition}:ecr:${repository.region}:${repository.account}:repository/${repository.name}"]
     }
   }
 
@@ -180,13 +227,47 @@ data "aws_iam_policy_document" "worker" {
 
     content {
       sid       = "GiveVolume"
-      actions   = ["ec2:AttachVolume", "ec2:ModifyInstanceAttribute"]
+      actions   = ["ec2:AttachVolume"]
       resources = ["${local.ec2}:instance/*"]
 
       condition {
         test     = "StringEquals"
         variable = "aws:ResourceTag/millgrid:pool"
         values   = ["${var.name}/${each.key}"]
+      }
+    }
+  }
+
+  # Sets DeleteOnTermination. AWS doesn't document how `ec2:Attribute` names that, or whether it is set at all. So the
+  # first condition takes each spelling, and the others rule out the harmful attributes by their own keys.
+  dynamic "statement" {
+    for_each = each.value.own_volume ? [1] : []
+
+    content {
+      sid       = "EndVolumeWithMachine"
+      actions   = ["ec2:ModifyInstanceAttribute"]
+      resources = ["${local.ec2}:instance/*"]
+
+      condition {
+        test     = "StringEquals"
+        variable = "aws:ResourceTag/millgrid:pool"
+        values   = ["${var.name}/${each.key}"]
+      }
+
+      condition {
+        test     = "ForAllValues:StringLike"
+        variable = "ec2:Attribute"
+        values   = ["?lockDeviceMapping*", "?eviceName", "*eleteOnTermination"]
+      }
+
+      dynamic "condition" {
+        for_each = ["DisableApiStop", "DisableApiTermination", "InstanceInitiatedShutdownBehavior", "InstanceType", "SourceDestCheck", "UserData"]
+
+        content {
+          test     = "Null"
+          variable = "ec2:Attribute/${condition.value}"
+          values   = ["true"]
+        }
       }
     }
   }

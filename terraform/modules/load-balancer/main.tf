@@ -1,26 +1,30 @@
 # One address for all coordinators. It passes connections on as they are: who calls is between the caller and the coordinator.
 
+locals {
+  name           = var.public ? "${var.name}-public" : "${var.name}-grid"
+  security_group = var.public ? "${var.name}-public-load-balancer" : "${var.name}-load-balancer"
+  ports          = { calls = 7070, health = 8071 }
+}
+
 resource "aws_security_group" "this" {
-  name        = "${var.name}-load-balancer"
+  name        = local.security_group
   description = "Load balancer of Millgrid ${var.name}"
   vpc_id      = var.vpc_id
 
-  tags = { Name = "${var.name}-load-balancer" }
+  tags = { Name = local.security_group }
 }
 
 resource "aws_vpc_security_group_ingress_rule" "clients" {
   for_each = toset(var.client_cidrs)
 
   security_group_id = aws_security_group.this.id
-  description       = "Workers and clients"
+  description       = var.public ? "Clients" : "Workers and clients"
   cidr_ipv4         = each.value
   ip_protocol       = "tcp"
   from_port         = 7070
   to_port           = 7070
-}
 
-locals {
-  ports = { calls = 7070, health = 8071 }
+  tags = { Name = "${local.security_group}-clients-${each.key}" }
 }
 
 resource "aws_vpc_security_group_egress_rule" "coordinators" {
@@ -32,6 +36,8 @@ resource "aws_vpc_security_group_egress_rule" "coordinators" {
   ip_protocol                  = "tcp"
   from_port                    = each.value
   to_port                      = each.value
+
+  tags = { Name = "${local.security_group}-out-${each.key}" }
 }
 
 resource "aws_vpc_security_group_ingress_rule" "coordinators" {
@@ -43,14 +49,16 @@ resource "aws_vpc_security_group_ingress_rule" "coordinators" {
   ip_protocol                  = "tcp"
   from_port                    = each.value
   to_port                      = each.value
+
+  tags = { Name = "${local.security_group}-in-${each.key}" }
 }
 
 resource "aws_lb" "this" {
   # checkov:skip=CKV_AWS_91:A network load balancer logs accesses of TLS listeners alone, and TLS ends at the coordinators.
   # checkov:skip=CKV_AWS_150:Whoever wants it says `deletion_protection`. By default `terraform destroy` leaves nothing.
-  name                             = "${var.name}-grid"
+  name                             = local.name
   load_balancer_type               = "network"
-  internal                         = true
+  internal                         = !var.public
   subnets                          = var.subnet_ids
   security_groups                  = [aws_security_group.this.id]
   enable_cross_zone_load_balancing = true
@@ -58,7 +66,7 @@ resource "aws_lb" "this" {
 }
 
 resource "aws_lb_target_group" "this" {
-  name        = "${var.name}-grid"
+  name        = local.name
   vpc_id      = var.vpc_id
   target_type = "ip"
   protocol    = "TCP"

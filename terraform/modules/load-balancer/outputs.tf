@@ -1,6 +1,8 @@
 output "dns_name" {
   description = "AWS's own name of the load balancer."
   value       = aws_lb.this.dns_name
+
+  depends_on = [aws_lb_listener.this, aws_lb_target_group_attachment.this]
 }
 
 output "zone_id" {

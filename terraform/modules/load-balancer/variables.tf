@@ -28,7 +28,7 @@ variable "client_cidrs" {
   description = "Who reaches the grid at 7070."
 
   validation {
-    condition     = length(var.client_cidrs) > 0 && !contains(var.client_cidrs, "0.0.0.0/0")
+    condition     = length(var.client_cidrs) > 0 && (var.public || !contains(var.client_cidrs, "0.0.0.0/0"))
     error_message = "Name your networks: the grid isn't for everybody."
   }
 }
@@ -48,4 +48,10 @@ variable "deletion_protection" {
   type        = bool
   default     = false
   description = "Whether AWS refuses to delete it, until this is false again."
+}
+
+variable "public" {
+  type        = bool
+  default     = false
+  description = "Whether it has public addresses. Its subnets then need a route to an internet gateway."
 }

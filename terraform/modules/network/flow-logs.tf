@@ -27,16 +27,38 @@ data "aws_iam_policy_document" "flow" {
   count = local.flow_logs
 
   statement {
-    actions   = ["logs:CreateLogStream", "logs:PutLogEvents", "logs:DescribeLogStreams"]
+    actions   = ["logs:CreateLogGroup", "logs:CreateLogStream", "logs:DescribeLogStreams", "logs:PutLogEvents"]
     resources = [aws_cloudwatch_log_group.flow[0].arn, "${aws_cloudwatch_log_group.flow[0].arn}:*"]
+  }
+
+  # AWS knows no resources for this.
+  statement {
+    actions   = ["logs:DescribeLogGroups"]
+    resources = ["*"]
+  }
+
+  dynamic "statement" {
+    for_each = var.kms_key_arn[*]
+
+    content {
+      actions   = ["kms:Decrypt", "kms:DescribeKey", "kms:GenerateDataKey"]
+      resources = [statement.value]
+
+      condition {
+        test     = "StringEquals"
+        variable = "kms:ViaService"
+        values   = ["logs.${data.aws_region.here.region}.amazonaws.com"]
+      }
+    }
   }
 }
 
 resource "aws_iam_role" "flow" {
   count = local.flow_logs
 
-  name               = "${var.name}-connections"
-  assume_role_policy = data.aws_iam_policy_document.flow_trust[0].json
+  name                 = "${var.name}-connections"
+  assume_role_policy   = data.aws_iam_policy_document.flow_trust[0].json
+  permissions_boundary = var.permissions_boundary
 }
 
 resource "aws_iam_role_policy" "flow" {

@@ -57,6 +57,18 @@ resource "aws_subnet" "load_balancer" {
   tags = { Name = "${var.name}-load-balancer-${each.key}" }
 }
 
+# The same holds for the public load balancer. Its subnets always exist, so that adding it needs no new coordinators.
+resource "aws_subnet" "public_load_balancer" {
+  for_each = local.zones
+
+  vpc_id                  = aws_vpc.this.id
+  availability_zone       = each.key
+  cidr_block              = cidrsubnet(cidrsubnet(var.cidr, 6, 63), 2, each.value)
+  map_public_ip_on_launch = false
+
+  tags = { Name = "${var.name}-public-load-balancer-${each.key}" }
+}
+
 resource "aws_internet_gateway" "this" {
   vpc_id = aws_vpc.this.id
 
@@ -97,6 +109,13 @@ resource "aws_route_table_association" "outward" {
   for_each = local.zones
 
   subnet_id      = aws_subnet.outward[each.key].id
+  route_table_id = aws_route_table.outward.id
+}
+
+resource "aws_route_table_association" "public_load_balancer" {
+  for_each = local.zones
+
+  subnet_id      = aws_subnet.public_load_balancer[each.key].id
   route_table_id = aws_route_table.outward.id
 }
 

@@ -26,8 +26,8 @@ variable "zones" {
 
 variable "nat" {
   type        = string
-  default     = "one"
-  description = "NAT gateways: `one` for all zones, or `each`, so that no zone depends on another."
+  default     = "each"
+  description = "NAT gateways: `each` zone has its own, or there is `one`, which is cheaper, but no machine starts while its zone is down."
 
   validation {
     condition     = contains(["one", "each"], var.nat)
@@ -45,4 +45,10 @@ variable "kms_key_arn" {
   type        = string
   default     = null
   description = "Key for the flow logs; null: CloudWatch's own."
+}
+
+variable "permissions_boundary" {
+  type        = string
+  default     = null
+  description = "ARN of a policy that bounds all roles, where your account asks for one."
 }

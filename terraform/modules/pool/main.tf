@@ -11,7 +11,16 @@ locals {
     identity = "aws"
     ca       = "/etc/millgrid/ca.pem"
     sandbox  = var.sandbox
-  }, var.task_log_group == null ? {} : { task_log_group = var.task_log_group }, var.config)
+  }, var.task_log_group == null ? {} : { task_log_group = var.task_log_group }, var.config, { for key, values in var.config_lists : key => values if length(values) > 0 })
+  toml = templatefile("${path.module}/user-data.toml.tftpl", {
+    log_group    = var.log_group
+    scratch_gib  = var.scratch_gib
+    scratch_tags = var.scratch_tags
+    file_system  = var.file_system
+    files        = local.files
+    endpoint     = var.endpoint
+    config       = local.config
+  })
 }
 
 resource "aws_security_group" "this" {
@@ -31,6 +40,8 @@ resource "aws_vpc_security_group_egress_rule" "outward" {
   ip_protocol       = "tcp"
   from_port         = each.value
   to_port           = each.value
+
+  tags = { Name = "${local.name}-outward-${each.key}" }
 }
 
 resource "aws_vpc_security_group_egress_rule" "grid" {
@@ -40,6 +51,21 @@ resource "aws_vpc_security_group_egress_rule" "grid" {
   ip_protocol       = "tcp"
   from_port         = 7070
   to_port           = 7070
+
+  tags = { Name = "${local.name}-grid" }
+}
+
+resource "aws_vpc_security_group_egress_rule" "grid_secondary" {
+  for_each = var.secondary_vpc_cidrs
+
+  security_group_id = aws_security_group.this.id
+  description       = "The grid"
+  cidr_ipv4         = each.value
+  ip_protocol       = "tcp"
+  from_port         = 7070
+  to_port           = 7070
+
+  tags = { Name = "${local.name}-grid-${each.key}" }
 }
 
 resource "aws_vpc_security_group_egress_rule" "files" {
@@ -51,6 +77,8 @@ resource "aws_vpc_security_group_egress_rule" "files" {
   ip_protocol                  = "tcp"
   from_port                    = 2049
   to_port                      = 2049
+
+  tags = { Name = "${local.name}-files-out" }
 }
 
 resource "aws_vpc_security_group_ingress_rule" "files" {
@@ -62,6 +90,8 @@ resource "aws_vpc_security_group_ingress_rule" "files" {
   ip_protocol                  = "tcp"
   from_port                    = 2049
   to_port                      = 2049
+
+  tags = { Name = "${local.name}-files-in" }
 }
 
 resource "aws_launch_template" "this" {
@@ -70,13 +100,7 @@ resource "aws_launch_template" "this" {
   image_id               = var.image
   instance_type          = var.instance_types[0]
   update_default_version = true
-  user_data = base64encode(templatefile("${path.module}/user-data.toml.tftpl", {
-    scratch_gib = var.scratch_gib
-    file_system = var.file_system
-    files       = local.files
-    endpoint    = var.endpoint
-    config      = local.config
-  }))
+  user_data              = base64encode(var.installer == null ? local.toml : join("", [var.installer.before, local.toml, var.installer.after]))
 
   iam_instance_profile {
     name = var.instance_profile
@@ -119,10 +143,11 @@ resource "aws_launch_template" "this" {
 }
 
 resource "aws_autoscaling_group" "this" {
-  name                = local.name
-  min_size            = 0
-  max_size            = var.max_size
-  vpc_zone_identifier = values(var.subnets)
+  name                    = local.name
+  min_size                = 0
+  max_size                = var.max_size
+  vpc_zone_identifier     = values(var.subnets)
+  service_linked_role_arn = var.autoscaling_role_arn
 
   # Whatever AWS would do by itself, it could do to a machine with tasks.
   health_check_type     = "EC2"

@@ -7,3 +7,8 @@ output "security_group_id" {
   description = "The security group of its machines."
   value       = aws_security_group.this.id
 }
+
+output "launch_template" {
+  description = "The id and the current version of its launch template."
+  value       = { id = aws_launch_template.this.id, version = aws_launch_template.this.latest_version }
+}

@@ -23,6 +23,12 @@ variable "vpc_cidr" {
   description = "Addresses of the VPC, where the coordinators are."
 }
 
+variable "secondary_vpc_cidrs" {
+  type        = set(string)
+  default     = []
+  description = "The VPC's other address blocks, in which the load balancer or the coordinators may be."
+}
+
 variable "subnets" {
   type        = map(string)
   description = "The subnet of each zone."
@@ -152,6 +158,23 @@ variable "config" {
   }
 }
 
+variable "config_lists" {
+  type        = map(list(string))
+  default     = {}
+  description = "Keys of `millgrid-worker` whose value is a list, such as image_mirrors."
+
+  validation {
+    condition     = alltrue([for key in keys(var.config_lists) : can(regex("^[a-z0-9_]+$", key))])
+    error_message = "Keys are lower-case letters, digits and _."
+  }
+}
+
+variable "scratch_tags" {
+  type        = map(string)
+  default     = {}
+  description = "More tags of the scratch volumes that machines create."
+}
+
 variable "files" {
   type        = map(string)
   default     = {}
@@ -173,4 +196,22 @@ variable "tags" {
   type        = map(string)
   default     = {}
   description = "Tags of the machines and their disks."
+}
+
+variable "installer" {
+  type        = object({ before = string, after = string })
+  default     = null
+  description = "For an image without Millgrid: the script of modules/boot, which the machine's TOML is put into."
+}
+
+variable "log_group" {
+  type        = string
+  default     = null
+  description = "The log group to which a machine reports a failed boot; null: its console only."
+}
+
+variable "autoscaling_role_arn" {
+  type        = string
+  default     = null
+  description = "The service-linked role with which Auto Scaling launches machines; null: the account's default one."
 }

@@ -119,8 +119,9 @@ data "aws_iam_policy_document" "config" {
 resource "aws_iam_role" "config" {
   count = local.recorders
 
-  name               = "${var.name}-config"
-  assume_role_policy = data.aws_iam_policy_document.config_trust[0].json
+  name                 = "${var.name}-config"
+  assume_role_policy   = data.aws_iam_policy_document.config_trust[0].json
+  permissions_boundary = var.permissions_boundary
 }
 
 resource "aws_iam_role_policy" "config" {

@@ -31,3 +31,9 @@ variable "keep_data" {
   default     = false
   description = "Whether `terraform destroy` refuses to delete Config's records."
 }
+
+variable "permissions_boundary" {
+  type        = string
+  default     = null
+  description = "ARN of a policy that bounds all roles, where your account asks for one."
+}

@@ -2,6 +2,7 @@
 
 locals {
   file_systems = var.file_system == null ? 0 : 1
+  reachable    = var.data_only ? 0 : local.file_systems
 }
 
 resource "aws_efs_file_system" "this" {
@@ -64,15 +65,17 @@ resource "aws_efs_file_system_policy" "this" {
 
 # Each pool lets itself in.
 resource "aws_security_group" "file_system" {
-  count = local.file_systems
+  count = local.reachable
 
   name        = "${var.name}-file-system"
   description = "Shared files of Millgrid ${var.name}"
   vpc_id      = var.network.vpc_id
+
+  tags = { Name = "${var.name}-file-system" }
 }
 
 resource "aws_efs_mount_target" "this" {
-  for_each = var.file_system == null ? {} : var.network.subnets
+  for_each = local.reachable == 0 ? {} : var.network.subnets
 
   file_system_id  = aws_efs_file_system.this[0].id
   subnet_id       = each.value

@@ -20,7 +20,7 @@ data "aws_iam_policy_document" "key" {
 
   statement {
     sid       = "Logs"
-    actions   = ["kms:Encrypt", "kms:Decrypt", "kms:ReEncryptFrom", "kms:ReEncryptTo", "kms:GenerateDataKey", "kms:DescribeKey"]
+    actions   = ["kms:Encrypt", "kms:Decrypt", "kms:ReEncrypt*", "kms:GenerateDataKey*", "kms:DescribeKey"]
     resources = ["*"]
 
     principals {
@@ -38,7 +38,7 @@ data "aws_iam_policy_document" "key" {
   # Alarms reach a topic that is encrypted.
   statement {
     sid       = "Alarms"
-    actions   = ["kms:Decrypt", "kms:GenerateDataKey"]
+    actions   = ["kms:Decrypt", "kms:GenerateDataKey*"]
     resources = ["*"]
 
     principals {
@@ -178,9 +178,9 @@ resource "aws_s3_bucket_lifecycle_configuration" "this" {
     }
   }
 
-  # These are replaced every few minutes or seconds: a month of their versions would cost more than all else.
+  # These are replaced or deleted often: a month of their versions would cost more than all else.
   dynamic "rule" {
-    for_each = { checkpoints = "grid/checkpoints/", running-logs = "grid/logs/running/" }
+    for_each = { archives = "grid/archives/", checkpoints = "grid/checkpoints/", heartbeat = "grid/leads", running-logs = "grid/logs/running/" }
 
     content {
       id     = rule.key

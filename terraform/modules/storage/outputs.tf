@@ -1,6 +1,9 @@
 output "bucket" {
   description = "Name of the grid's bucket."
   value       = aws_s3_bucket.this.bucket
+
+  # The first object is already encrypted with the grid's key.
+  depends_on = [aws_s3_bucket_server_side_encryption_configuration.this, aws_s3_bucket_versioning.this]
 }
 
 output "bucket_arn" {
@@ -19,7 +22,7 @@ output "file_system" {
     id  = aws_efs_file_system.this[0].id
     arn = aws_efs_file_system.this[0].arn
 
-    security_group_id = aws_security_group.file_system[0].id
+    security_group_id = one(aws_security_group.file_system[*].id)
     access_points = {
       for name, point in aws_efs_access_point.this : name => { id = point.id, arn = point.arn }
     }

@@ -40,7 +40,13 @@ variable "network" {
   description = "Where the file system is reached: the VPC, and a subnet of each zone."
 
   validation {
-    condition     = var.file_system == null || var.network != null
+    condition     = var.file_system == null || var.network != null || var.data_only
     error_message = "A file system needs a network."
   }
+}
+
+variable "data_only" {
+  type        = bool
+  default     = false
+  description = "Whether the file system has no mount targets, so that the network can be removed."
 }

@@ -1,0 +1,31 @@
+#!/usr/bin/env bash
+# Installs Millgrid on Amazon Linux 2023. Packer runs this for an image, and a stock machine runs it at its first boot.
+# It starts nothing, and can be repeated. Usage: install.sh PROGRAMS_DIRECTORY [PACKAGE...]
+set -euo pipefail
+programs=$1 && shift
+files=$(dirname "$0")/files
+umask 022
+
+# For EFS, for machines with several instance stores, and to keep tasks from the metadata.
+dnf --quiet --assumeyes install amazon-efs-utils e2fsprogs mdadm nftables xfsprogs "$@"
+id millgrid &> /dev/null || useradd --system --home-dir /var/lib/millgrid --no-create-home --shell /sbin/nologin millgrid
+install --mode 755 "$programs"/* /usr/local/bin
+install --directory --mode 755 /etc/millgrid
+(cd "$files" && find . -type f -exec install -D --mode 644 {} /{} \;)
+cd /etc/systemd/system
+[ -d /opt/aws/amazon-cloudwatch-agent ] || rm millgrid-cloudwatch.service
+grep --files-with-matches '^\[Install\]' millgrid-*.service | xargs systemctl enable
+
+# The Deep Learning AMI mounts the instance stores for itself at each boot. They are the tasks' scratch space.
+if systemctl is-enabled --quiet dlami-nvme.service 2> /dev/null; then
+  # Waits for a run that has begun.
+  systemctl start dlami-nvme.service || true
+  if volume=$(findmnt --noheadings --output SOURCE --mountpoint /opt/dlami/nvme); then
+    group=$(lvs --noheadings --options vg_name "$volume" | xargs)
+    disks=$(pvs --noheadings --options pv_name --select "vg_name=$group")
+    umount /opt/dlami/nvme
+    vgremove --force "$group"
+    xargs wipefs --all <<< "$disks"
+  fi
+  systemctl disable dlami-nvme.service
+fi

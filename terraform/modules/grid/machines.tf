@@ -1,0 +1,136 @@
+# What each group of machines is, and what it boots from: an image with Millgrid, or a stock image and a release.
+
+locals {
+  coordinator_type = coalesce(var.coordinators.instance_type, var.architecture == "arm64" ? "t4g.medium" : "t3.medium")
+
+  # The coordinators, under a name that no pool can have, and the pools.
+  group_types = merge(
+    { for name in ["_coordinators"] : name => [local.coordinator_type] if !var.data_only },
+    { for name, pool in local.pools : name => pool.instance_types },
+  )
+  types = {
+    for name, type in data.aws_ec2_instance_type.this : name => {
+      vcpus        = type.default_vcpus
+      memory_mib   = type.memory_size
+      architecture = contains(type.supported_architectures, "arm64") ? "arm64" : "amd64"
+      gpus         = sum(concat([0], [for gpu in type.gpus : gpu.count if gpu.manufacturer == "NVIDIA"]))
+      # As workers write their label `gpu_model`.
+      gpu_model = one([for gpu in type.gpus : replace(lower(gpu.name), "/ server.*| /", "") if gpu.manufacturer == "NVIDIA"])
+    }
+  }
+  shapes = {
+    for name, types in local.group_types : name => {
+      vcpus        = max([for type in types : local.types[type].vcpus]...)
+      memory_mib   = max([for type in types : local.types[type].memory_mib]...)
+      gpus         = max([for type in types : local.types[type].gpus]...)
+      architecture = local.types[types[0]].architecture
+      gpu_model    = try(one(distinct([for type in types : local.types[type].gpu_model])), null)
+    }
+  }
+
+  # A pool's own settings come first. The grid's `image` has no GPU driver, so a GPU pool prefers the grid's `release`.
+  releases = merge(
+    { for name in ["_coordinators"] : name => var.release if !var.data_only && var.release != null && var.image == null && var.coordinators.image == null },
+    {
+      for name, pool in local.pools : name => coalesce(pool.release, var.release)
+      if pool.image == null && (pool.release != null || (var.release != null && (var.image == null || pool.base_image != null || local.shapes[name].gpus > 0)))
+    },
+  )
+  release_keys = { for name, path in local.releases : name => path == var.release ? "releases/grid.tar.gz" : "releases/pools/${name}.tar.gz" }
+  checksums    = { for path in distinct(values(local.releases)) : path => filesha256(path) }
+
+  settings = merge(local.pools, { "_coordinators" = var.coordinators })
+  boot = {
+    for name in keys(local.group_types) : name => contains(keys(local.releases), name) ? {
+      image     = module.boot[name].image.id
+      installer = module.boot[name].installer
+      root      = { device = module.boot[name].image.root_device, gib = max(local.settings[name].root.gib, module.boot[name].image.root_gib) }
+      } : {
+      image     = local.settings[name].image != null ? local.settings[name].image : var.image
+      installer = null
+      root      = local.settings[name].root
+    }
+  }
+
+  ebs_key = one([for key in data.aws_kms_key.ebs : key.arn if key.key_manager == "CUSTOMER"])
+}
+
+data "aws_ec2_instance_type" "this" {
+  for_each = toset(flatten(values(local.group_types)))
+
+  instance_type = each.value
+}
+
+data "aws_ec2_instance_type_offerings" "coordinators" {
+  count = local.running
+
+  location_type = "availability-zone"
+
+  filter {
+    name   = "instance-type"
+    values = [local.coordinator_type]
+  }
+
+  lifecycle {
+    postcondition {
+      condition     = length(setsubtract(local.zones, self.locations)) == 0
+      error_message = "AWS has no ${local.coordinator_type} in ${join(", ", setsubtract(local.zones, self.locations))}. Set coordinators.instance_type, or choose network.zones from: ${join(", ", sort(self.locations))}."
+    }
+  }
+}
+
+data "aws_ebs_default_kms_key" "this" {
+  count = var.grant_ebs_key ? local.running : 0
+}
+
+data "aws_kms_key" "ebs" {
+  for_each = toset([for key in data.aws_ebs_default_kms_key.this : key.key_arn if !endswith(key.key_arn, "alias/aws/ebs")])
+
+  key_id = each.value
+}
+
+# A new release is a new version of the same object. The bucket keeps the old one for machines that are still booting.
+resource "aws_s3_object" "release" {
+  for_each = { for name, path in local.releases : local.release_keys[name] => path... }
+
+  bucket      = module.storage.bucket
+  key         = each.key
+  source      = each.value[0]
+  source_hash = local.checksums[each.value[0]]
+
+  lifecycle {
+    precondition {
+      condition     = length(local.wrong_architecture) == 0
+      error_message = "The release is for ${var.architecture}, but these instance types are not: ${join(", ", local.wrong_architecture)}. Choose other types, or give their pool its own `release` or `image`."
+    }
+  }
+}
+
+locals {
+  wrong_architecture = distinct(flatten([
+    for name, path in local.releases : [
+      for type in local.group_types[name] : type
+      if local.types[type].architecture != (path == var.release ? var.architecture : local.shapes[name].architecture)
+    ]
+  ]))
+}
+
+module "boot" {
+  source   = "../boot"
+  for_each = local.releases
+
+  architecture = local.shapes[each.key].architecture
+  gpu          = local.shapes[each.key].gpus > 0
+  base_image   = local.settings[each.key].base_image
+  pythons      = each.key == "_coordinators" ? null : local.pools[each.key].pythons
+  packages = concat(
+    length(local.agent_files[each.key == "_coordinators" ? "coordinators" : "workers"]) > 0 ? ["amazon-cloudwatch-agent", "rsyslog"] : [],
+    each.key == "_coordinators" ? [] : local.pools[each.key].packages,
+  )
+  release = {
+    bucket  = module.storage.bucket
+    key     = local.release_keys[each.key]
+    version = aws_s3_object.release[local.release_keys[each.key]].version_id
+    sha256  = local.checksums[each.value]
+  }
+}

@@ -1,0 +1,94 @@
+locals {
+  # An image may hold a release that refuses the newer keys in its user data, so only `release` turns them on by itself.
+  declare_pools = coalesce(var.declare_pools, var.release != null)
+
+  # Each entry is [ACCOUNT.dkr.ecr.REGION.amazonaws.com/]NAME[=WHO].
+  ecr_repositories = {
+    for name, pool in local.pools : name => [
+      for parts in [for entry in pool.ecr_repositories : regex("^(?:([0-9]{12})[.]dkr[.]ecr[.]([a-z0-9-]+)[.][a-z.]+/)?([^=]+)(.*)$", entry)] : {
+        account = coalesce(parts[0], data.aws_caller_identity.me.account_id)
+        region  = coalesce(parts[1], data.aws_region.here.region)
+        name    = parts[2]
+        who     = parts[3]
+      }
+    ]
+  }
+}
+
+module "pool" {
+  source   = "../pool"
+  for_each = local.pools
+
+  grid                 = var.name
+  name                 = each.key
+  vpc_id               = local.vpc_id
+  vpc_cidr             = local.vpc_cidr
+  secondary_vpc_cidrs  = local.secondary_cidrs
+  subnets              = local.subnets
+  image                = local.boot[each.key].image
+  installer            = local.boot[each.key].installer
+  root                 = local.boot[each.key].root
+  instance_types       = each.value.instance_types
+  spot                 = each.value.spot
+  metrics_mode         = each.value.metrics_mode
+  max_size             = each.value.max_size
+  instance_profile     = module.iam[0].worker_profiles[each.key]
+  autoscaling_role_arn = module.iam[0].autoscaling_role_arn
+  endpoint             = local.endpoint
+  authority            = var.authority
+  scratch_gib          = each.value.scratch_gib
+  config               = each.value.config
+  files                = local.agent_files["workers"]
+  outward_ports        = each.value.outward_ports
+  tasks_use_role       = each.value.tasks_use_role
+  sandbox              = each.value.sandbox
+  log_group            = local.declare_pools ? module.observability[0].log_groups["workers"] : null
+  task_log_group       = lookup(module.observability[0].task_log_groups, each.key, null)
+  tags                 = var.tags
+  scratch_tags         = local.declare_pools ? merge(var.tags, { "millgrid:pool" = "${var.name}/${each.key}" }) : {}
+  config_lists = {
+    image_mirrors     = each.value.image_mirrors
+    s3_requester_pays = each.value.s3_requester_pays
+    ecr_repositories = [
+      for repository in local.ecr_repositories[each.key] :
+      "${repository.account}.dkr.ecr.${repository.region}.${data.aws_partition.this.dns_suffix}/${repository.name}${repository.who}"
+    ]
+  }
+  file_system = contains(keys(local.sharing), each.key) ? {
+    id                = module.storage.file_system.id
+    access_point      = module.storage.file_system.access_points["shared"].id
+    security_group_id = module.storage.file_system.security_group_id
+    mount             = var.shared_files.mount
+  } : null
+}
+
+# Coordinators follow these while they run (docs/operate/autoscaling.md).
+resource "aws_ssm_parameter" "pool" {
+  # checkov:skip=CKV_AWS_337:A pool's settings are no secret.
+  # checkov:skip=CKV2_AWS_34:A pool's settings are no secret.
+  for_each = { for name, pool in local.pools : name => pool if local.declare_pools }
+
+  name        = "/${var.name}/pools/${each.key}"
+  description = "The pool ${each.key} of Millgrid ${var.name}"
+  type        = "String"
+  insecure_value = jsonencode({
+    groups  = [module.pool[each.key].group]
+    role    = module.iam[0].worker_roles[each.key]
+    labels  = each.value.labels
+    min     = each.value.min_size
+    max     = each.value.max_size
+    metrics = each.value.metrics_mode
+    idle_s  = each.value.idle_seconds
+    # Installing takes longer than booting an image.
+    boot_s  = !contains(keys(local.releases), each.key) ? null : local.shapes[each.key].gpus > 0 ? 300 : 180
+    machine = { cpus = local.shapes[each.key].vcpus, memory_mib = local.shapes[each.key].memory_mib, gpus = local.shapes[each.key].gpus }
+    expected_labels = {
+      for label, value in {
+        architecture  = { amd64 = "x86_64", arm64 = "aarch64" }[local.shapes[each.key].architecture]
+        gpu_model     = local.shapes[each.key].gpu_model
+        instance_type = try(one(each.value.instance_types), null)
+        lifecycle     = each.value.spot ? "spot" : "on-demand"
+      } : label => value if value != null
+    }
+  })
+}
