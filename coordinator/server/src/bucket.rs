@@ -16,7 +16,7 @@ use aws_sdk_s3::{
     primitives::ByteStream,
 };
 use bytes::Bytes;
-use millgrid_aws::{Access, connect};
+use millgrid_aws::{Access, connect, is_absent};
 use tokio::{sync::OnceCell, time::timeout};
 
 pub use self::uploads::Upload;
@@ -158,7 +158,7 @@ impl Bucket {
 
     async fn read(&self, key: &str, range: Option<String>) -> Result<Object, Trouble> {
         let request = self.client().await?.get_object().bucket(&self.name).key(self.key(key)).set_range(range);
-        let object = request.send().await.map_err(|error| self.trouble(&error))?;
+        let object = self.unless_absent(key, || request.clone().send()).await?;
         let length = object.content_length().unwrap_or_default().max(0) as u64;
         if length > MOST_BYTES {
             return Err(Trouble::Refused(format!("{} is larger than anything that the grid writes", self.url(key))));
@@ -182,8 +182,25 @@ impl Bucket {
 
     /// The time at which an object was last written.
     pub async fn written(&self, key: &str) -> Result<SystemTime, Trouble> {
-        let found = self.client().await?.head_object().bucket(&self.name).key(self.key(key)).send().await;
-        Ok(time_of(found.map_err(|error| self.trouble(&error))?.last_modified()))
+        let request = self.client().await?.head_object().bucket(&self.name).key(self.key(key));
+        Ok(time_of(self.unless_absent(key, || request.clone().send()).await?.last_modified()))
+    }
+
+    /// Sends a request that reads an object. S3 may answer 403 for a missing key, so a listing decides what that means.
+    async fn unless_absent<T, E, F>(&self, key: &str, send: impl Fn() -> F) -> Result<T, Trouble>
+    where
+        E: std::error::Error + ProvideErrorMetadata + 'static,
+        F: Future<Output = Result<T, SdkError<E>>>,
+    {
+        match send().await {
+            Err(error) if error.raw_response().is_some_and(|raw| raw.status().as_u16() == 403) => {}
+            result => return result.map_err(|error| self.trouble(&error)),
+        }
+        if is_absent(self.client().await?, &self.name, &self.key(key)).await {
+            return Err(Trouble::Absent);
+        }
+        // The object may have been written between the two requests.
+        send().await.map_err(|error| self.trouble(&error))
     }
 
     /// The names of the objects in a folder, which ends with `/`, and when each was written; in order.
