@@ -198,7 +198,7 @@ impl Identities {
         let caller = shown.caller();
         // The grant of an IAM role has no end, and no token by which it could be revoked.
         let of_role = caller.grant.as_ref().filter(|grant| caller.role() == Role::Worker && grant.source.is_empty());
-        if of_role.is_some_and(|grant| !self.member.config.aws.as_ref().is_some_and(|aws| aws.gives(grant))) {
+        if of_role.is_some_and(|grant| !self.member.has_role_for(grant)) {
             let message = "no `aws_role` gives this certificate's pool and labels any more";
             let hint = "replace the machine, or wait: it authenticates again when its certificate expires";
             return Err(status::refused(Code::FailedPrecondition, "NOT_RENEWABLE", message, hint, "proof"));
