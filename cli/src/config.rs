@@ -17,6 +17,7 @@ use crate::{
     failure::Failure,
     files,
     globals::{Format, Globals, given},
+    tunnel::Tunnels,
     user_state,
 };
 
@@ -86,6 +87,8 @@ pub struct Config {
     doubt: Option<project::UntrustedReason>,
     /// The configuration files in effect, highest precedence first.
     files: Vec<File>,
+    /// The tunnels that were opened for the endpoints.
+    tunnels: Tunnels,
 }
 
 /// `~/.config/millgrid/config.toml`; none without a home.
@@ -205,6 +208,7 @@ fn resolve(globals: &Globals, files: &[File], in_dev: bool) -> Result<Config, Fa
         context: name.to_owned(),
         doubt: None,
         files: files.to_vec(),
+        tunnels: Tunnels::default(),
     })
 }
 
@@ -235,8 +239,19 @@ impl Config {
         self.endpoints.first().is_some_and(|endpoint| is_socket(endpoint))
     }
 
-    /// The client's settings; certificates and keys are read here.
+    /// The URLs to dial for these endpoints. The tunnel of an `ssm://` endpoint is opened here.
+    pub fn dialable(&self, endpoints: &[String]) -> Result<Vec<String>, Failure> {
+        self.tunnels.resolve(endpoints)
+    }
+
+    /// The client's settings.
     pub fn settings(&self) -> Result<client::Settings, Failure> {
+        let settings = self.credentials()?;
+        Ok(client::Settings { endpoints: self.dialable(&settings.endpoints)?, ..settings })
+    }
+
+    /// The client's settings with the endpoints as they are written; certificates and keys are read here.
+    pub fn credentials(&self) -> Result<client::Settings, Failure> {
         if let Some(doubt) = self.doubt {
             return Err(doubt.failure(Path::new(project::FILE)));
         }

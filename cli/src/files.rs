@@ -3,7 +3,7 @@
 use std::{
     fs::{self, OpenOptions},
     io::{self, Read, Write},
-    os::unix::fs::OpenOptionsExt,
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
     path::Path,
 };
 
@@ -51,4 +51,26 @@ pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let _ = fs::remove_file(temporary);
     create(temporary, content, mode)?;
     fs::rename(temporary, path)
+}
+
+/// Writes a file that only its owner can read, atomically and so that it survives a power failure.
+pub fn replace_durably(path: &Path, content: &[u8]) -> io::Result<()> {
+    let directory = path.parent().unwrap_or(Path::new("."));
+    fs::create_dir_all(directory)?;
+    let mut temporary = tempfile::NamedTempFile::new_in(directory)?;
+    temporary.write_all(content)?;
+    temporary.as_file().sync_all()?;
+    temporary.persist(path)?;
+    sync(directory)
+}
+
+/// Waits until a file, or the entries of a directory, are on the disk.
+pub fn sync(path: &Path) -> io::Result<()> {
+    fs::File::open(path)?.sync_all()
+}
+
+/// Creates a directory that only its owner can enter, or restricts an existing one.
+pub fn create_private_directory(path: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+    fs::set_permissions(path, fs::Permissions::from_mode(0o700))
 }

@@ -176,6 +176,29 @@ fn issue(
     grant: Option<&Grant>,
     out_dir: &Path,
 ) -> Result<Files, Problem> {
+    let params = parameters(role, name, hosts, grant)?;
+    let files = match role {
+        Role::Issuer => files(out_dir, &format!("{name}-issuer")),
+        _ => files(out_dir, name),
+    };
+    refuse_existing(&files)?;
+    let issuer = authority(ca_dir)?;
+    let key = KeyPair::generate()?;
+    let certificate = params.signed_by(&key, &issuer)?;
+    write(out_dir, &files, &certificate.pem(), &key)?;
+    Ok(files)
+}
+
+/// As [`issue_cert`], for an existing key, and without writing anything. Key and certificate are PEM.
+///
+/// # Errors
+///
+/// When the name, a host or the key can't be used, or there is no authority.
+pub fn sign(ca_dir: &Path, role: Role, name: &str, hosts: &[String], key: &str) -> Result<String, Problem> {
+    Ok(parameters(role, name, hosts, None)?.signed_by(&KeyPair::from_pem(key)?, &authority(ca_dir)?)?.pem())
+}
+
+fn parameters(role: Role, name: &str, hosts: &[String], grant: Option<&Grant>) -> Result<CertificateParams, Problem> {
     check_name(name)?;
     let mut params = CertificateParams::default();
     params.distinguished_name = subject(role.word(), name);
@@ -198,16 +221,7 @@ fn issue(
     };
     params.use_authority_key_identifier_extension = true;
     validity(&mut params, if is_authority { AUTHORITY_DAYS } else { CERTIFICATE_DAYS });
-    let files = match role {
-        Role::Issuer => files(out_dir, &format!("{name}-issuer")),
-        _ => files(out_dir, name),
-    };
-    refuse_existing(&files)?;
-    let issuer = authority(ca_dir)?;
-    let key = KeyPair::generate()?;
-    let certificate = params.signed_by(&key, &issuer)?;
-    write(out_dir, &files, &certificate.pem(), &key)?;
-    Ok(files)
+    Ok(params)
 }
 
 fn authority(dir: &Path) -> Result<Issuer<'static, KeyPair>, Problem> {
@@ -265,7 +279,8 @@ fn is_dns_name(text: &str) -> bool {
     text.len() <= 253 && text.split('.').all(label)
 }
 
-fn check_name(name: &str) -> Result<(), Problem> {
+/// Fails unless the name can be a certificate's.
+pub fn check_name(name: &str) -> Result<(), Problem> {
     let good = (1..=MAX_NAME_BYTES).contains(&name.len())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'))
         && name.as_bytes()[0].is_ascii_alphanumeric()

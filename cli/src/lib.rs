@@ -7,6 +7,8 @@
 // These macros panic at a closed pipe; `output::line` and `terminal::tell!` don't.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
+mod aws;
+mod aws_error;
 mod board;
 mod colour;
 mod config;
@@ -45,6 +47,7 @@ mod targets;
 mod terminal;
 #[cfg(test)]
 mod tests;
+mod tunnel;
 mod user_state;
 mod view;
 
@@ -159,6 +162,9 @@ enum Verb {
     Config(commands::config::Verb),
     /// Run a complete grid on this machine
     Dev(Box<dev::Args>),
+    /// Create, upgrade and delete a grid on AWS
+    #[command(subcommand)]
+    Aws(commands::aws::Verb),
     /// Install Slurm-compatible commands such as sbatch and squeue
     #[command(subcommand)]
     Slurm(slurm::install::Verb),
@@ -233,6 +239,8 @@ async fn dispatch(Cli { globals, verb }: Cli, json: &mut bool) -> Result<u8, Fai
     let verb = match verb {
         // `dev` needs no configuration; it writes its own context, and reports its own failures.
         Verb::Dev(args) => return Ok(dev::run(*args, *json).await),
+        // `aws` takes its grid from its arguments, and writes the context itself.
+        Verb::Aws(args) => return commands::aws::run(args, &globals).await,
         // `context` selects the configuration, so it must work without one.
         Verb::Context(args) => return commands::context::run(args, &globals).map(|()| 0),
         Verb::Completions(args) => return completions::run(&args, &mut Cli::command()).await.map(|()| 0),
@@ -278,7 +286,7 @@ async fn dispatch(Cli { globals, verb }: Cli, json: &mut bool) -> Result<u8, Fai
         Verb::Doctor(args) => return doctor::run(args, &context).await,
         Verb::Config(args) => commands::config::run(&args, &context),
         Verb::SupportBundle => support::run(&context).await,
-        Verb::Dev(_) | Verb::Context(_) | Verb::Completions(_) | Verb::Schema(_) | Verb::Man(_) => {
+        Verb::Dev(_) | Verb::Aws(_) | Verb::Context(_) | Verb::Completions(_) | Verb::Schema(_) | Verb::Man(_) => {
             unreachable!("they were dealt with above")
         }
         Verb::Version => version::run(context.output),

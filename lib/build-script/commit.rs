@@ -8,7 +8,7 @@ use std::{env, path::Path, process::Command};
 /// The length to which a commit's hash is abbreviated.
 const DIGITS: usize = 8;
 
-fn main() {
+pub(crate) fn main() {
     println!("cargo::rerun-if-env-changed=MILLGRID_COMMIT");
     let given = env::var("MILLGRID_COMMIT").ok().filter(|commit| !commit.is_empty());
     let mut commit = given.or_else(ask_git).unwrap_or_else(|| "unknown".to_owned());

@@ -14,7 +14,7 @@ use crate::{
     globals::{Globals, given},
     grammar::words::nearest,
     output::Formatter,
-    terminal,
+    terminal, tunnel,
 };
 
 /// The verbs of context.
@@ -119,7 +119,7 @@ fn add(name: &str, queue: Option<String>, globals: &Globals) -> Result<(), Failu
         .split(',')
         .map(str::trim);
     let is_https = |url: &&str| url.parse::<Uri>().is_ok_and(|url| url.scheme_str() == Some("https"));
-    if let Some(url) = urls.clone().find(|url| !is_https(url)) {
+    if let Some(url) = urls.clone().find(|url| !is_https(url) && url.parse::<tunnel::Target>().is_err()) {
         return Err(wrong(format!("`{url}` is not an https URL")));
     }
     let mut keys = Table::new();

@@ -117,7 +117,7 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
                     Failure::usage("pool", "only workers have a pool").hint("pass `--queue` or `--role worker`")
                 );
             }
-            let settings = context.config.settings()?;
+            let settings = context.config.credentials()?;
             let token = JoinToken::draw(settings.endpoints, &settings.ca_pem).ok_or_else(|| {
                 Failure::usage("ca", "the CA file contains no certificate").hint("pass the grid's `ca.pem`")
             })?;

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 use proto::v1::issue_certificate_request::{Proof, RenewalProof};
 
 use crate::{
+    aws::certificates,
     config::{Config, contexts},
     failure::Failure,
     terminal,
@@ -22,7 +23,10 @@ const SHORTEST_PAUSE: Duration = Duration::from_millis(250);
 
 /// Renews the certificate if it is due, and goes on doing so in the background.
 pub async fn start(config: &Config, quiet: bool) {
-    let Some(window) = config.settings().ok().and_then(|settings| client::renewal_window(&settings.cert_pem)) else {
+    if let Some(Err(failure)) = config.cert.as_ref().map(|cert| certificates::renew_admin(&config.context, cert)) {
+        terminal::note(quiet, &format!("your certificate can't be renewed: {failure}"));
+    }
+    let Some(window) = config.credentials().ok().and_then(|settings| client::renewal_window(&settings.cert_pem)) else {
         return;
     };
     let pause = window.end.duration_since(window.start).unwrap_or_default() / LOOKS;
@@ -43,11 +47,12 @@ pub async fn start(config: &Config, quiet: bool) {
 }
 
 async fn renew_if_due(config: &Config) -> Result<(), Failure> {
-    let settings = client::Settings { timeout: PATIENCE, files: None, ..config.settings()? };
-    let is_due = client::renewal_window(&settings.cert_pem).is_some_and(|window| window.contains(&SystemTime::now()));
+    let window = client::renewal_window(&config.credentials()?.cert_pem);
+    let is_due = window.is_some_and(|window| window.contains(&SystemTime::now()));
     let Some(cert) = config.cert.as_ref().filter(|_| is_due) else { return Ok(()) };
+    let settings = client::Settings { timeout: PATIENCE, files: None, ..config.settings()? };
     let key = String::from_utf8_lossy(&settings.key_pem).into_owned();
     let issued = client::obtain(settings, &key, Some(Proof::Renewal(RenewalProof {}))).await?;
     // A login in the meantime has brought another key, to which this certificate doesn't belong.
-    if config.settings()?.key_pem == key.as_bytes() { contexts::write_private(cert, &issued.chain) } else { Ok(()) }
+    if config.credentials()?.key_pem == key.as_bytes() { contexts::write_private(cert, &issued.chain) } else { Ok(()) }
 }

@@ -15,11 +15,14 @@ enum Needs {
     Identity,
     NewCoordinators,
     AutoScaling,
+    /// An AWS account. `tests/emulated-aws/` runs these verbs.
+    Aws,
 }
 
 impl Needs {
     fn of(example: &str) -> Self {
         let marks = [
+            ("millgrid aws ", Self::Aws),
             ("millgrid dev", Self::StoppedGrid),
             (" login", Self::Identity),
             (" logout", Self::Identity),

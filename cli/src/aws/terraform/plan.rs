@@ -1,0 +1,166 @@
+//! A plan, as `terraform show -json` prints it.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::log::short_address;
+use crate::failure::Failure;
+
+/// The resources whose deletion loses data.
+const DATA: [&str; 3] = ["aws_s3_bucket", "aws_kms_key", "aws_efs_file_system"];
+
+/// What an apply would do.
+pub struct Plan {
+    changes: Vec<ResourceChange>,
+    facts: Option<Facts>,
+}
+
+/// The root module's output `facts`, which is known before anything exists.
+#[derive(Debug, Clone, Deserialize)]
+pub struct Facts {
+    /// The account of Terraform's credentials.
+    pub account: String,
+    /// The availability zones.
+    pub zones: Vec<String>,
+    /// The number of NAT gateways.
+    pub nat_gateways: u32,
+    /// The number of load balancers.
+    pub load_balancers: u32,
+    /// The account's default EBS key, if it is customer-managed.
+    pub ebs_key: Option<String>,
+    /// The coordinators.
+    pub coordinators: CoordinatorFacts,
+    /// The pools by name.
+    pub pools: BTreeMap<String, PoolFacts>,
+}
+
+/// The coordinators' machines.
+#[derive(Debug, Clone, Deserialize)]
+pub struct CoordinatorFacts {
+    /// Their instance type.
+    pub instance_type: String,
+    /// Their number.
+    pub count: u32,
+    /// The vCPUs of each.
+    pub vcpus: u32,
+    /// The disks of each.
+    pub disk_gib: u32,
+}
+
+/// A pool's machines.
+#[derive(Debug, Clone, Deserialize)]
+pub struct PoolFacts {
+    /// Their instance types, from the plan's variables.
+    #[serde(default)]
+    pub instance_types: Vec<String>,
+    /// The vCPUs of the largest type.
+    pub vcpus: u32,
+    /// Whether they are Spot instances.
+    pub spot: bool,
+    /// The least number.
+    pub min_size: u32,
+    /// The greatest number.
+    pub max_size: u32,
+}
+
+#[derive(Deserialize)]
+struct ResourceChange {
+    address: String,
+    #[serde(rename = "type")]
+    resource_type: String,
+    change: Change,
+    #[serde(default)]
+    action_reason: String,
+}
+
+#[derive(Deserialize)]
+struct Change {
+    actions: Vec<String>,
+    #[serde(default)]
+    after: Value,
+}
+
+impl Plan {
+    /// Reads the JSON form of a plan.
+    pub fn parse(plan: Value) -> Result<Self, Failure> {
+        let invalid = |error: serde_json::Error| Failure::local(format!("can't read Terraform's plan: {error}"));
+        let changes = Option::<Vec<ResourceChange>>::deserialize(&plan["resource_changes"]).map_err(invalid)?;
+        // A destroy, or a plan with targets, has no complete facts.
+        let mut facts = Facts::deserialize(&plan["planned_values"]["outputs"]["facts"]["value"]).ok();
+        for (name, pool) in facts.iter_mut().flat_map(|facts| &mut facts.pools) {
+            let given = &plan["variables"]["pools"]["value"][name]["instance_types"];
+            pool.instance_types = Vec::deserialize(given).map_err(invalid)?;
+        }
+        Ok(Self { changes: changes.unwrap_or_default(), facts })
+    }
+
+    /// The facts about a whole grid.
+    pub fn facts(&self) -> Result<&Facts, Failure> {
+        self.facts.as_ref().ok_or_else(|| Failure::local("Terraform's plan doesn't describe the grid's machines"))
+    }
+
+    /// The numbers of resources to create, to change and to delete.
+    pub fn counts(&self) -> [usize; 3] {
+        ["create", "update", "delete"].map(|action| self.with(action).count())
+    }
+
+    /// The number of changes in all.
+    pub fn steps(&self) -> usize {
+        self.counts().iter().sum()
+    }
+
+    /// A resource with data that would be deleted. One whose creation failed has none yet.
+    pub fn deleted_data(&self) -> Option<String> {
+        let mut deleted = self.with("delete").filter(|change| change.action_reason != "replace_because_tainted");
+        deleted
+            .find(|change| DATA.contains(&change.resource_type.as_str()))
+            .map(|change| short_address(&change.address))
+    }
+
+    /// The attributes of a resource that would be created, as far as they are known.
+    pub(super) fn attributes(&self, address: &str) -> Option<&Value> {
+        self.with("create").find(|change| change.address == address).map(|change| &change.change.after)
+    }
+
+    fn with(&self, action: &'static str) -> impl Iterator<Item = &ResourceChange> {
+        self.changes.iter().filter(move |change| change.change.actions.iter().any(|one| one == action))
+    }
+}
+
+#[cfg(test)]
+impl Facts {
+    /// The facts of a grid with the default settings.
+    pub fn example() -> Self {
+        let facts = serde_json::json!({
+            "account": "123456789012", "zones": ["a", "b", "c"], "nat_gateways": 3, "load_balancers": 1, "ebs_key": null,
+            "coordinators": { "instance_type": "t3.medium", "count": 3, "vcpus": 2, "disk_gib": 66 },
+            "pools": { "cpu": { "vcpus": 4, "spot": true, "min_size": 0, "max_size": 10 } },
+        });
+        let plan = serde_json::json!({
+            "planned_values": { "outputs": { "facts": { "value": facts } } },
+            "variables": { "pools": { "value": { "cpu": { "instance_types": ["m7i.xlarge"] } } } },
+        });
+        Plan::parse(plan).unwrap().facts.unwrap()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn replacing_the_bucket_loses_data_unless_its_creation_had_failed() {
+        let plan = |reason: &str| {
+            let change = json!({ "actions": ["delete", "create"] });
+            let bucket = json!({ "address": "b", "type": "aws_s3_bucket", "change": change, "action_reason": reason });
+            Plan::parse(json!({ "resource_changes": [bucket] })).unwrap()
+        };
+        assert_eq!(plan("replace_because_cannot_update").deleted_data().as_deref(), Some("b"));
+        assert_eq!(plan("replace_because_tainted").deleted_data(), None);
+        assert_eq!(plan("").counts(), [1, 0, 1]);
+    }
+}
