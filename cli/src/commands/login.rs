@@ -93,7 +93,8 @@ pub async fn login(args: Args, context: &Context) -> Result<(), Failure> {
         }
         shown => by_others(context, &key, &shown, nobody).await?,
     };
-    let issued = client::obtain(nobody(&way.endpoints, &way.ca_pem), &key, Some(way.proof)).await?;
+    let urls = context.config.dialable(&way.endpoints)?;
+    let issued = client::obtain(nobody(&urls, &way.ca_pem), &key, Some(way.proof)).await?;
     for (file, text) in [("ca.pem", &way.ca_pem), ("key.pem", &key), ("cert.pem", &issued.chain)] {
         contexts::write_private(&folder.file(file), text)?;
     }
@@ -170,7 +171,7 @@ async fn by_others(
         )
     })?;
     let ca_pem = fs::read_to_string(ca).map_err(|error| Failure::file("read", ca, &error))?;
-    let door = client::door(nobody(&endpoints, &ca_pem)).await?;
+    let door = client::door(nobody(&context.config.dialable(&endpoints)?, &ca_pem)).await?;
     let binding = client::binding(&door, key)?;
     let closed = |how: &str| {
         Failure::conflict(format!("this grid doesn't accept logins by {how}")).hint("ask an admin for a token")
