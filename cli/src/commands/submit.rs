@@ -146,6 +146,7 @@ fn announce(job: &Job, context: &Context) -> Result<(), Failure> {
 /// Shows an ended job to programs that asked for it, says to people why it failed, and exits as it does.
 pub fn finish(job: &Job, context: &Context) -> Result<u8, Failure> {
     let outcome = Outcome::of_job(job);
+    wait::warn_of_overwrites(job, context);
     match context.output.asked() {
         Some(Format::Json | Format::Jsonl | Format::Csv) => {
             context.output.row(&view::job::Job::from(job), String::new)?;

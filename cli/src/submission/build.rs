@@ -9,6 +9,7 @@ use super::{
     chunks::Chunks,
     needs,
     options::Options,
+    overwrites::Overwrites,
     placeholders,
     rows::{self, source::Source},
     sbatch,
@@ -175,6 +176,7 @@ pub fn assemble(
         ..JobSpec::default()
     };
     check(&spec)?;
+    notes.extend(Overwrites::of_array(&spec));
     let mut first_rows = Vec::new();
     match &source {
         None => placeholders::check(&spec, &[])?,
