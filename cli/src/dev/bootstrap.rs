@@ -16,8 +16,8 @@ use super::{failure::Failure, launch::random_hex, record::COORDINATORS, record::
 /// A coordinator on this machine that takes longer than this is asked again.
 const CALL: Duration = Duration::from_secs(2);
 
-/// The first rules version with standard input, distinct machines under one name, and the defaults of pools.
-const RULES: u32 = 7;
+/// The first rules version under which a job does all that the manual says, such as publishing directories.
+const RULES: u32 = 8;
 
 /// Connections to all coordinators, made as they begin to answer.
 pub struct Members {
