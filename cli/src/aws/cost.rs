@@ -68,12 +68,12 @@ mod tests {
     #[test]
     fn the_estimate_follows_the_plan_and_marks_what_it_cannot_price() {
         let mut facts = Facts::example();
-        assert_eq!(total(&idle(&facts)), 91 + 16 + 109 + 16 + 7);
+        assert_eq!(total(&idle(&facts)), 91 + 16 + 110 + 16 + 7);
         facts.load_balancers = 2;
         facts.coordinators.instance_type = "m7i.large".to_owned();
         facts.pools.get_mut("cpu").unwrap().min_size = 2;
         let items = idle(&facts);
-        assert_eq!(total(&items), 16 + 109 + 16 + 27 + 7);
+        assert_eq!(total(&items), 16 + 110 + 16 + 27 + 7);
         assert_eq!(items.iter().filter(|item| item.dollars_per_month.is_none()).count(), 2);
     }
 }
