@@ -20,6 +20,7 @@ class Steps(submitit.helpers.Checkpointable):
         # More than other exceptions may have with them.
         self.learned += b"x" * (5 << 20)
         if len(self.done) < steps:
+            print("waiting for the time limit")
             time.sleep(600)
         return self.done
 

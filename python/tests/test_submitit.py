@@ -8,8 +8,10 @@ import pickle
 import re
 import signal
 import threading
+import time
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import numpy
 import pytest
@@ -155,27 +157,51 @@ def test_what_has_no_meaning_is_refused_by_name(client: millgrid.DevClient, tmp_
         AutoExecutor(folder=tmp_path, client=client, slurm_nice=3)
 
 
+def reach_time_limit(submitted: Any, attempt: int) -> None:
+    """Shortens the time limit once this attempt waits for it. A fixed limit could end before a loaded machine starts it."""
+    job, index = submitted.job, int(submitted.job_id.partition("_")[2] or 0)
+    deadline = time.monotonic() + 120
+
+    def until(condition: Callable[[millgrid.Task], bool]) -> millgrid.Task:
+        while not condition(task := job.tasks(index)[0]):
+            assert time.monotonic() < deadline, task
+            time.sleep(0.05)
+        return cast(millgrid.Task, task)
+
+    until(lambda task: task.attempt == attempt and "waiting for the time limit" in "".join(job.logs(index)))
+    job.hold().set(time="1s")
+    if until(lambda task: task.state not in ("leased", "running")).state != "failed":
+        job.set(time="1h").release()
+
+
 def test_a_call_goes_on_from_its_checkpoint_when_its_time_is_over(client: millgrid.DevClient, tmp_path: Path) -> None:
     executor: Any = AutoExecutor(folder=tmp_path, client=client, slurm_max_num_timeout=2)
-    executor.update_parameters(time="2s", name="steps")
+    executor.update_parameters(time="1h", name="steps")
     ended = executor.submit(Steps(), 3)
-    with executor.batch():
-        stepping, plain = executor.submit(Steps(), 2), executor.submit(add, 1, 2)
+    reach_time_limit(ended, 1)
+    reach_time_limit(ended, 2)
     assert ended.result() == [1, 2, 3] and ended.state == "COMPLETED"
     tasks = ended.job.tasks(0, attempts=True)
     assert tasks[0].attempt == 3 and [one.cause for one in tasks[0].attempts[:2]] == ["time_limit"] * 2
     assert "goes on from the checkpoint of attempt 2" in ended.stderr()
-    assert (stepping.result(), plain.result()) == ([1, 2], 3)
+    with executor.batch():
+        stepping, plain = executor.submit(Steps(), 2), executor.submit(add, 1, 2)
+    assert plain.result() == 3
+    reach_time_limit(stepping, 1)
+    assert stepping.result() == [1, 2]
 
 
 def test_what_never_ends_is_given_up_after_so_many_timeouts(client: millgrid.DevClient, tmp_path: Path) -> None:
     executor: Any = AutoExecutor(folder=tmp_path, client=client, slurm_max_num_timeout=1)
-    executor.update_parameters(time="1s")
+    executor.update_parameters(time="1h")
     endless = executor.submit(Steps(), 1_000)
+    reach_time_limit(endless, 1)
+    reach_time_limit(endless, 2)
     with pytest.raises(UncompletedJobError, match="timed-out too many times"):
         endless.result()
     assert endless.state == "TIMEOUT" and endless.job.tasks(0)[0].attempt == 2
     stopped = executor.submit(Steps(None), 1_000)
+    reach_time_limit(stopped, 1)
     with pytest.raises(FailedJobError, match="checkpoint function returned None"):
         stopped.result()
 
