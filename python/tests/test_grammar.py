@@ -6,6 +6,7 @@ import json
 import re
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -15,6 +16,7 @@ from millgrid._spec import Options, build
 from millgrid._watch import JOBS_IN_A_STREAM
 
 TABLES = Path(__file__).parents[2] / "proto/src"
+NO_ARCHIVES: Any = None
 VALUES = {"index": "7", "row.a_b": "x y"}
 
 
@@ -24,7 +26,7 @@ def cases(table: str) -> Iterator[list[str]]:
 
 
 def built(**options: object) -> bytes:
-    return build([], Options(**options), "", lambda chunk: chunk).script  # type: ignore[typeddict-item]
+    return build([], Options(**options), "", lambda chunk: chunk, NO_ARCHIVES).script  # type: ignore[typeddict-item]
 
 
 def test_placeholders_are_those_of_the_grid() -> None:
@@ -79,5 +81,5 @@ def test_a_byte_order_mark_is_no_part_of_the_first_line() -> None:
         stored.append(chunk)
         return b"hash"
 
-    build(["x"], Options(each=["\ufeffa", "\ufeffb"]), "", store)
+    build(["x"], Options(each=["\ufeffa", "\ufeffb"]), "", store, NO_ARCHIVES)
     assert stored == ['"a"\n"\ufeffb"\n'.encode()]

@@ -110,3 +110,12 @@ def check_fork_servers(client: millgrid.DevClient, layout: str) -> None:
                 assert time.monotonic() < deadline, "no call was ever forked"
                 user, sees_machine, variables = executor.submit(eval, LOOK, {}).result(120)
                 assert (user, sees_machine) == (70, False) and f"MARK={mark}" in variables
+                check_needs_only_an_interpreter(executor)
+
+
+def check_needs_only_an_interpreter(executor: millgrid.GridExecutor) -> None:
+    """The image has no package at all, and yet functions, results and tracebacks travel by value."""
+    assert executor.submit(lambda n: lambda: n + 1, 1).result(120)() == 2
+    with pytest.raises(ZeroDivisionError) as raised:
+        executor.submit(lambda: 1 // 0).result(120)
+    assert raised.traceback[-1].name == "<lambda>"

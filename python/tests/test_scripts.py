@@ -153,7 +153,7 @@ def test_the_first_interrupt_cancels_and_the_second_leaves(
         assert process.poll() is None, "it waits for those that have begun"
         process.send_signal(signal.SIGINT)
         _, said = process.communicate(timeout=20)
-    assert "KeyboardInterrupt" in said and "2 calls go on" in said
+    assert "KeyboardInterrupt" in said and "press Ctrl-C again" in said and "2 calls go on" in said
     assert len(list(began.iterdir())) == 2
 
 

@@ -51,7 +51,7 @@ from ._jobs import Job
 from ._logs import LogLine
 from ._plot import Plot
 from ._progress import notify, progress
-from ._spec import Needs, Options, Output
+from ._spec import Needs, Options, Output, ProjectOptions
 from ._views import (
     Attempt,
     Event,
@@ -118,6 +118,7 @@ __all__ = [
     "Plan",
     "Plot",
     "Progress",
+    "ProjectOptions",
     "Queue",
     "Reason",
     "Refused",

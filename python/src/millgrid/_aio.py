@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from ._calls.executor import GridExecutor
     from ._calls.payload import CallOptions
     from ._spec import Options
+    from ._wire import jobs
 
 T = TypeVar("T")
 
@@ -82,23 +83,24 @@ class AsyncJob:
             WaitTimeout: Time ran out; the job goes on.
         """
         loop = asyncio.get_running_loop()
-        ended: asyncio.Future[None] = loop.create_future()
+        ended: asyncio.Future[jobs.Job | None] = loop.create_future()
 
-        def settle(error: BaseException | None) -> None:
+        def settle(change: _watch.Change) -> None:
             if ended.done():
                 return
-            if error is None:
-                ended.set_result(None)
+            if change.error is None:
+                ended.set_result(change.job)
             else:
-                ended.set_exception(error)
+                ended.set_exception(change.error)
 
         def see(change: _watch.Change) -> None:
             if change.error is not None or (change.job is not None and change.job.state in _watch.ENDED_JOB):
-                loop.call_soon_threadsafe(settle, change.error)
+                loop.call_soon_threadsafe(settle, change)
 
         subscription = self.sync._client._hub.follow(self.id, see)
         try:
-            await asyncio.wait_for(ended, timeout)
+            if (last := await asyncio.wait_for(ended, timeout)) is not None:
+                self.sync._warn_of_overwriting(last)
         except asyncio.TimeoutError:
             hint = "the job is still running; wait again, or cancel it"
             message = f"job {self.id} has not ended within {timeout:g} s"
@@ -161,7 +163,7 @@ class AsyncFlow:
 
     def __init__(self, flow: Flow) -> None:
         self.sync = flow
-        #: As `Flow.submit`, and not awaited: before the block ends, only small files that travel along go to the grid.
+        #: As `Flow.submit`, and not awaited: before the block ends, only the jobs' local files go to the grid.
         self.submit = flow.submit
 
     async def __aenter__(self) -> AsyncFlow:

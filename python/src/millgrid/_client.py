@@ -18,6 +18,7 @@ from ._flow import Flow
 from ._grammar import refuse
 from ._grid import DEFAULT_TIMEOUT, Grid
 from ._jobs import Job, _wait_all
+from ._ship.archives import Archives
 from ._spec import Options, build
 from ._storage import Storage
 from ._views import JobInfo, Plan, Queue, Worker
@@ -82,6 +83,7 @@ class Client:
         self._grid = Grid(self.settings, timeout)
         self._hub = Hub(self._grid)
         self._blobs = Blobs(self._grid)
+        self._archives = Archives(self._grid)
         #: Calls with the same group may follow one another in a process: those of this client.
         self._group = request_id()[:16]
         self._storage = Storage(self.settings, store)
@@ -139,7 +141,7 @@ class Client:
         given = rest.pop("request_id", None)
         if given == "":
             raise refuse("request_id", "it is empty", "leave it out to get a random one")
-        spec = build(command, rest, self.settings.queue, self._blobs.store)
+        spec = build(command, rest, self.settings.queue, self._blobs.store, self._archives)
         return self._submit(spec, given)
 
     def _submit(self, spec: jobs.JobSpec, given: str | None = None) -> Job:
@@ -150,7 +152,7 @@ class Client:
         """Validates a job and says what fits where; submits nothing."""
         rest: Options = {**options}
         rest.pop("request_id", None)
-        spec = build(command, rest, self.settings.queue, self._blobs.store)
+        spec = build(command, rest, self.settings.queue, self._blobs.store, Archives(self._grid, dry_run=True))
         return Plan.of(self._grid.call(PLAN_JOBS, jobs.PlanJobsRequest(specs=[spec])).plans[0])
 
     def flow(self, name: str) -> Flow:

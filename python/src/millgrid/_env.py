@@ -1,4 +1,4 @@
-"""The Python environment in which calls of functions run on workers."""
+"""The Python environment in which functions and programs run on workers."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NEEDED = ("cloudpickle", "tblib")
 
 @dataclass(frozen=True)
 class Env:
-    """The environment in which calls of functions run: the option `env` of executors and of `@millgrid.remote`.
+    """A Python environment on the workers: the option `env` of jobs, executors, remote functions and Dask clusters.
 
     Made by `Env.current`, `Env.of` and `Env.venv`. An environment that is to be made is made once on each worker, by
     the first task that needs it, with `uv` where the worker has it and else with pip; that task's time limit runs
@@ -39,25 +39,35 @@ class Env:
     code: bytes = field(default=b"", repr=False)
     #: Variables of the tasks: what the option `env` means where it is a mapping.
     variables: Mapping[str, str] = field(default_factory=dict, hash=False)
+    #: Names of the modules and packages beside your script, whose code is sent along.
+    modules: tuple[str, ...] = ()
+    #: Their code, as a zip.
+    modules_code: bytes = field(default=b"", repr=False)
 
     @classmethod
     def current(cls, *, exclude: Iterable[str] = (), extra: Iterable[str] = ()) -> Env:
         """The packages that are installed here now: the same versions are installed on the workers.
 
-        Editable installs, and others from a folder or a file of this machine, are sent along as code; changes of that
-        code after this call are not.
+        The modules beside your script or notebook are sent along as code, and so are editable installs and packages
+        from a local path, a git repository or a URL. Changes to that code after this call are not sent.
 
         Args:
-            exclude: Names of packages that workers don't need, or can't have.
+            exclude: Names of packages or of your modules that workers don't need, or can't have.
             extra: Further requirements, e.g. `"polars>=1"`, installed with what they depend on.
         Raises:
             InvalidArgument: A package that is excluded isn't there, or is one that every call needs.
         """
+        from . import _beside
+
         known = installed()
+        own = _beside.modules({_top_level(name) for one in known.values() for name in one.files})
         for name in exclude:
             if normal(name) in NEEDED:
                 raise refuse("exclude", f"`{name}` is needed by every call")
-            if known.pop(normal(name), None) is None:
+            files = [file for file in own if _top_level(file) == name]
+            for file in files:
+                del own[file]
+            if known.pop(normal(name), None) is None and not files:
                 raise refuse("exclude", f"there is no package `{name}` here")
         local = {one.name: one for one in known.values() if not one.requirement}
         return cls(
@@ -65,6 +75,8 @@ class Env:
             requirements=tuple(extra),
             local=tuple(local),
             code=_code(local.values()),
+            modules=tuple(sorted({_top_level(file) for file in own})),
+            modules_code=_archive.pack(own),
         )
 
     @classmethod
@@ -116,6 +128,10 @@ class Env:
 
 def _version() -> str:
     return f"{sys.implementation.name} {sys.version_info[0]}.{sys.version_info[1]}"
+
+
+def _top_level(file: str) -> str:
+    return file.partition("/")[0].partition(".")[0]
 
 
 def _code(local: Iterable[Installed]) -> bytes:

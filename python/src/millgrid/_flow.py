@@ -39,6 +39,7 @@ class FlowJob(Job):
         self._client = flow._client
         self._known: jobs.Job | None = None
         self._id = 0
+        self._streams_output = False
 
     @property
     def id(self) -> int:  # type: ignore[override]
@@ -136,7 +137,8 @@ class Flow:
                 edges.append((cast(FlowJob, ref), jobs.DEPENDENCY_CONDITION_EXIT_CODE, code))
         if others_by_code := {ref: code for ref, code in codes.items() if not self._is_own(ref)}:
             rest["after_exit"] = others_by_code
-        spec = build(command, cast(Options, rest), self._client.settings.queue, self._client._blobs.store)
+        client = self._client
+        spec = build(command, cast(Options, rest), client.settings.queue, client._blobs.store, client._archives)
         spec.name = f"{self.name}/{spec.name}"
         return self._add(spec, edges)
 
@@ -165,3 +167,5 @@ class Flow:
         self._submitted = True
         for job, known in zip(self.jobs, answer.jobs):
             job._id, job._known = known.id, known
+            if job._streams_output:
+                job._start_stream(known.name)

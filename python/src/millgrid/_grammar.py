@@ -155,12 +155,14 @@ def indexes(ranges: Iterable[jobs.IndexRange]) -> Iterable[int]:
 def constraint(field: str, text: str, *, preferred: bool = False) -> jobs.Constraint:
     """Parses `LABEL=V1,V2`, `LABEL!=V`, `LABEL` or `!LABEL`."""
     found = re.fullmatch(r"(!?)([^!=, ]+)(?:(!?)=(.+))?", text)
-    if not found or (found[1] and found[4]):
+    if not found or (found[1] and found[4]) or not all(found[2].split("|")):
         raise refuse(field, f"`{text}` is no constraint", "write `zone=a,b`, `lifecycle!=spot`, `gpu` or `!gpu`")
     values = found[4].split(",") if found[4] else []
     if any(not value for value in values) or len(values) > 64:
         raise refuse(field, f"`{text}` has an empty value, or more than 64")
-    return jobs.Constraint(label=found[2], values=values, negated=bool(found[1] or found[3]), preferred=preferred)
+    label, *others = found[2].split("|")
+    negated = bool(found[1] or found[3])
+    return jobs.Constraint(label=label, or_labels=others, values=values, negated=negated, preferred=preferred)
 
 
 def resources(field: str, asked: Mapping[str, object]) -> jobs.Resources:

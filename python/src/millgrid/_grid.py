@@ -24,7 +24,7 @@ from ._cluster import Belonging
 from ._config import SOCKET, TASK_TOKEN, Settings
 from ._notice import Incidents
 from ._skew import Rules
-from ._wire import GET_HISTORY, GET_MEMBER, ISSUE_CERTIFICATE, Method, Req, Res, identity, jobs, status
+from ._wire import GET_HISTORY, GET_MEMBER, ISSUE_CERTIFICATE, Message, Method, Req, Res, identity, jobs, status
 
 #: The timeout of a call, retries included, unless its caller says otherwise.
 DEFAULT_TIMEOUT = 30.0
@@ -195,7 +195,7 @@ class Grid:
         """
         self._renew()
         deadline = time.monotonic() + (self.timeout if timeout is None else timeout)
-        self._rules.check(request, lambda: self.call(GET_HISTORY, jobs.GetHistoryRequest(), timeout=timeout).rules_version)
+        self.check_rules(request, timeout)
         tries = Tries(self, deadline, request_id or getattr(request, "request_id", ""))
         while True:
             slot, connection = self._connection()
@@ -214,6 +214,10 @@ class Grid:
             except ValueError as error:
                 # Another thread has closed the channel since this one took it.
                 tries.closed(error, slot, generation)
+
+    def check_rules(self, request: Message, timeout: float | None = None) -> None:
+        """Raises `Conflict` if a job of this request has a field that the grid doesn't know."""
+        self._rules.check(request, lambda: self.call(GET_HISTORY, jobs.GetHistoryRequest(), timeout=timeout).rules_version)
 
     def _renew(self) -> None:
         """Gets the next certificate if it is due. Where that fails, the next try goes to another coordinator."""

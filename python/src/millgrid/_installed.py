@@ -10,6 +10,7 @@ import urllib.parse
 import urllib.request
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import lru_cache
 from importlib.metadata import Distribution, distributions
 from pathlib import Path
 
@@ -17,6 +18,13 @@ from . import _archive
 
 #: The files in a distribution's `.dist-info` that programs read about themselves.
 _DESCRIPTION = ("METADATA", "entry_points.txt", "top_level.txt")
+#: This project's own packages are always sent as code: workers need the client's version, which no index may have.
+_OWN = ("millgrid", "millgrid-bin")
+#: A pure Python package from a repository or a URL is sent as code up to this size. Workers then need neither git nor
+#: the user's credentials, and build nothing.
+MAX_SENT_BYTES = 32 << 20
+#: conda's own packages, which are installed in its base environment and can't be installed from PyPI.
+_CONDA_TOOLS = re.compile(r"(conda|anaconda|libmambapy|mamba|menuinst|pycosat|navigator-updater)(-.*)?")
 
 
 @dataclass(frozen=True)
@@ -40,7 +48,7 @@ def installed() -> dict[str, Installed]:
     for one in distributions():
         # A folder that was left behind by a distribution has no name.
         name = one.metadata["Name"] if one.metadata else ""
-        if name and normal(name) not in found:
+        if name and normal(name) not in found and not (_CONDA_TOOLS.fullmatch(normal(name)) and _is_from_conda(one)):
             found[normal(name)] = _of(one, name)
     return dict(sorted(found.items()))
 
@@ -49,19 +57,38 @@ def _of(one: Distribution, name: str) -> Installed:
     origin = json.loads(one.read_text("direct_url.json") or "{}")
     url: str = origin.get("url", "")
     # conda names the folders in which it built its packages.
-    if not url or (one.read_text("INSTALLER") or "").strip() == "conda":
+    if normal(name) not in _OWN and (not url or _is_from_conda(one)):
         return Installed(name, one.version, f"{name}=={one.version}", {})
-    if "vcs_info" in origin:
-        vcs = origin["vcs_info"]
-        below = f"#subdirectory={origin['subdirectory']}" if origin.get("subdirectory") else ""
-        return Installed(name, one.version, f"{name} @ {vcs['vcs']}+{url}@{vcs['commit_id']}{below}", {})
-    if not url.startswith("file:"):
-        return Installed(name, one.version, f"{name} @ {url}", {})
     files = dict(_own_files(one))
+    if normal(name) not in _OWN and not url.startswith("file:") and not _is_portable(files):
+        vcs = origin.get("vcs_info")
+        source = f"{vcs['vcs']}+{url}@{vcs['commit_id']}" if vcs else url
+        below = f"#subdirectory={origin['subdirectory']}" if origin.get("subdirectory") else ""
+        return Installed(name, one.version, f"{name} @ {source}{below}", {})
     if origin.get("dir_info", {}).get("editable"):
         project = Path(urllib.request.url2pathname(urllib.parse.urlsplit(url).path))
         files.update(_editable(one, project))
     return Installed(name, one.version, "", files)
+
+
+def _is_portable(files: dict[str, Path]) -> bool:
+    """Whether a package's files are few enough to send, and work on any platform."""
+    compiled = any(path.suffix in _archive.COMPILED for path in files.values())
+    return bool(files) and not compiled and sum(path.stat().st_size for path in files.values()) <= MAX_SENT_BYTES
+
+
+def _is_from_conda(one: Distribution) -> bool:
+    """Whether conda installed a package. Its `INSTALLER` file may name the tool that built it instead."""
+    if (one.read_text("INSTALLER") or "").strip() == "conda":
+        return True
+    return any(file.parts[0] in _conda_metadata() for file in one.files or () if file.name == "METADATA")
+
+
+@lru_cache(maxsize=1)
+def _conda_metadata() -> frozenset[str]:
+    """The names of the `.dist-info` directories that conda has installed in this environment."""
+    records = (record.read_text("utf-8", "replace") for record in Path(sys.prefix).glob("conda-meta/*.json"))
+    return frozenset(name for text in records for name in re.findall(r'/([^/"]+\.dist-info)/METADATA"', text))
 
 
 def _own_files(one: Distribution) -> Iterator[tuple[str, Path]]:

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
+import contextvars
 import queue
 import threading
 import time
+import warnings
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from . import _grammar as grammar
 from . import _logs, _watch
-from ._errors import JobFailed, WaitTimeout
+from ._errors import JobFailed, MillgridError, WaitTimeout
 from ._notebook import in_notebook, job_html, live
+from ._notice import logger
 from ._plot import Plot
 from ._spec import Time
 from ._text import one_line
@@ -32,16 +36,23 @@ from ._wire import (
 )
 
 if TYPE_CHECKING:
+    from ._calls.output import Stream
     from ._client import Client
 
 #: Lines of the log that an error shows.
 TAIL_LINES = 20
 #: Tasks of an array whose logs are followed at once.
 FOLLOWED_AT_ONCE = 16
+#: The largest job whose tasks are listed to describe its failures in an error or a notebook.
+COMPARED_TASKS = 20_000
 
 
 class Job:
     """A job. Nothing is asked of the grid before it is needed; `id` is its number."""
+
+    #: Prints the output of a job of calls that was submitted with `stream_output`.
+    _stream: Stream | None = None
+    _warned_of_overwriting = False
 
     def __init__(self, client: Client, job_id: int, known: jobs.Job | None = None) -> None:
         self.id = job_id
@@ -52,7 +63,8 @@ class Job:
         return f"<Job {self.id}>"
 
     def _repr_html_(self) -> str:
-        return job_html(self.info())
+        info = self.info()
+        return job_html(info, note=self._note(info))
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Job) and other.id == self.id
@@ -98,7 +110,7 @@ class Job:
         Raises:
             NotFound: There is no task of such an index.
         """
-        request = jobs.ListTasksRequest(job_id=self.id, ranges=_selection(indexes), attempts=attempts)
+        request = jobs.ListTasksRequest(job_id=self.id, ranges=_selection(indexes), attempts=attempts, rows=True)
         return Tasks(Task.of(one) for one in _watch.pages(self._client._grid, request))
 
     def explain(self, index: int | None = None) -> Explanation:
@@ -135,7 +147,18 @@ class Job:
             WaitTimeout: Time ran out; the job goes on.
         """
         _wait_all(self._client, [self], timeout)
+        self._finish_stream()
         return self
+
+    def _start_stream(self, name: str) -> None:
+        from ._calls.output import Stream
+
+        self._stream = Stream(lambda: self.logs(follow=True), name, self.id, contextvars.copy_context())
+
+    def _finish_stream(self) -> None:
+        stream, self._stream = self._stream, None
+        if stream is not None:
+            stream.finish()
 
     def raise_for_status(self) -> Job:
         """Raises `JobFailed` if the job ended without success; returns itself otherwise, also before its end."""
@@ -151,11 +174,34 @@ class Job:
         detail = next((one.detail for one in info.failures if one.detail), "")
         count = f", {info.tasks.failed} of {info.task_count} tasks" if info.task_count > 1 and info.tasks.failed else ""
         message = f"job {self.id} ({info.name}) {info.state}: {why}{count}" + (f": {detail}" if detail else "")
+        if note := self._note(info):
+            message += f"\n{one_line(note)}"
         error = JobFailed(message, hint="" if info.state == "skipped" else f"see `millgrid explain {self.id}`",
                           reason="JOB_FAILED")
         error.job_id, error.state, error.cause, error.exit_code = self.id, info.state, info.cause, info.exit_code
         error.log_tail = self._tail(info)
         raise error
+
+    def _note(self, info: JobInfo) -> str:
+        """What the failed tasks' parameters have in common; or else the parameters of the first."""
+        if not info.tasks.failed or not 1 < info.task_count <= COMPARED_TASKS:
+            return ""
+        try:
+            tasks = self.tasks()
+        except MillgridError:  # The failure itself is what counts.
+            return ""
+        first = next((task for task in tasks if task.state == "failed"), None)
+        if first is None or first.row is None:
+            return ""
+        row = ", ".join(f"{name}={value}" for name, value in first.row.items()) if isinstance(first.row, dict) else first.row
+        return tasks.shared_by_failures() or f"task {first.index} failed with {str(row)[:200]}"
+
+    def _warn_of_overwriting(self, job: jobs.Job) -> None:
+        if job.overwritten_outputs and not self._warned_of_overwriting:
+            self._warned_of_overwriting = True
+            count = "1 output of job %d was" if job.overwritten_outputs == 1 else f"{job.overwritten_outputs} outputs of job %d were"
+            tasks = " and ".join(map(str, job.overwriting_indexes))
+            warnings.warn(f"{count % job.id} overwritten (tasks {tasks}); put `{{index}}` in the prefix", stacklevel=4)
 
     def _tail(self, info: JobInfo) -> str:
         index = next((one.indexes[0] for one in info.failures if one.indexes), None)
@@ -202,7 +248,8 @@ class Job:
             bar: Options of tqdm; with any of them, tqdm's bar is shown in a notebook, too.
         """
         if in_notebook() and not bar:
-            live(self, leave=leave)
+            with telling_interrupt([self]):
+                live(self, leave=leave)
             return self
         from tqdm.auto import tqdm
 
@@ -224,7 +271,8 @@ class Job:
 
             subscription = self._client._hub.follow(self.id, see)
             try:
-                ended.wait()
+                with telling_interrupt([self]):
+                    ended.wait()
             finally:
                 subscription.close()
         if failure:
@@ -367,6 +415,17 @@ class Job:
         return results(self._client, self, timeout)
 
 
+@contextlib.contextmanager
+def telling_interrupt(waited: Sequence[Job]) -> Iterator[None]:
+    """Says that Ctrl-C ends only the wait for these jobs."""
+    try:
+        yield
+    except KeyboardInterrupt:
+        ids = " ".join(str(job.id) for job in waited)
+        logger.warning("millgrid: stopped waiting; nothing was cancelled (`millgrid cancel %s` does that)", ids)
+        raise
+
+
 def _selection(indexes: str | int | range | None) -> list[jobs.IndexRange]:
     if indexes is None:
         return []
@@ -429,7 +488,7 @@ def _wait_all(client: Client, waited: Sequence[Job], timeout: float | None, *, a
 
     subscriptions = [client._hub.follow(job.id, listener(job.id)) for job in waited]
     try:
-        with changed:
+        with telling_interrupt(waited), changed:
 
             def done() -> bool:
                 return bool(failures) or len(ended) == len(waited) or (any_one and bool(ended))
@@ -440,7 +499,10 @@ def _wait_all(client: Client, waited: Sequence[Job], timeout: float | None, *, a
                 raise WaitTimeout(f"job {left} has not ended within {timeout:g} s", hint=hint, reason="TIMEOUT")
             if failures:
                 raise failures[0]
-            return [job for job in waited if job.id in ended]
+            finished = [(job, ended[job.id]) for job in waited if job.id in ended]
+        for job, last in finished:
+            job._warn_of_overwriting(last)
+        return [job for job, _ in finished]
     finally:
         for subscription in subscriptions:
             subscription.close()

@@ -37,8 +37,8 @@ def in_notebook() -> bool:
     return shell is not None and hasattr(shell, "kernel")
 
 
-def job_html(info: JobInfo, now: datetime.datetime | None = None) -> str:
-    """A job: a bar of its tasks by state, and their counts."""
+def job_html(info: JobInfo, now: datetime.datetime | None = None, note: str = "") -> str:
+    """A job: a bar of its tasks by state, their counts, and a note on its failures."""
     counts = {state: getattr(info.tasks, state) for state in COLOURS if getattr(info.tasks, state)}
     total = max(1, sum(counts.values()))
     bar = "".join(
@@ -50,6 +50,7 @@ def job_html(info: JobInfo, now: datetime.datetime | None = None) -> str:
         f'<span style="display:inline-block;width:.7em;height:.7em;background:{COLOURS[state]}"></span> {count} {state}</span>'
         for state, count in counts.items()
     )
+    legend += f"<div>{escape(note)}</div>" if note else ""
     held = ", held" if info.held else ""
     why = f", {escape(info.cause)}" if info.cause else ""
     return (
@@ -71,7 +72,8 @@ def live(job: Job, *, leave: bool = True) -> None:
     from IPython.display import HTML, display
 
     def shown(info: JobInfo) -> Any:
-        html = "" if info.ended and not leave else job_html(info, datetime.datetime.now(datetime.timezone.utc))
+        now = datetime.datetime.now(datetime.timezone.utc)
+        html = "" if info.ended and not leave else job_html(info, now, job._note(info) if info.ended else "")
         return HTML(html)  # type: ignore[no-untyped-call,unused-ignore]
 
     news: queue.SimpleQueue[_watch.Change] = queue.SimpleQueue()

@@ -7,26 +7,27 @@ import itertools
 import json
 import os
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from pathlib import Path
+from types import ModuleType
 from typing import TYPE_CHECKING, Any, TypedDict, Union
 
 from . import _grammar as grammar
+from . import _sweeps
+from ._env import Env
+from ._files import Inputs, Store, add_inputs, check_below, check_inputs
 from ._grammar import CHUNK_BYTES, refuse
+from ._ship import launcher
+from ._ship.archives import Archives
+from ._ship.project import Project
 from ._wire import jobs
 
 if TYPE_CHECKING:
     from ._jobs import Job
 
-#: A local file that travels along is at most so large.
-MAX_LOCAL_FILE_BYTES = 1 << 20
-
 Time = Union[str, datetime.timedelta]
 JobRef = Union["Job", int]
 JobRefs = Union[JobRef, Sequence[JobRef]]
-#: Stores bytes of at most 256 KiB, and gives their hash.
-Store = Callable[[bytes], bytes]
 
 
 @dataclass(frozen=True)
@@ -93,7 +94,7 @@ class Needs(TypedDict, total=False):
     grace: Time
     #: Other resources instead, e.g. `[{"cpus": 8, "mem": "16G"}]`; the first that fit are taken.
     alternatives: Sequence[Mapping[str, object]]
-    #: Labels that a worker must have: `zone=a,b`, `lifecycle!=spot`, `gpu`, `!gpu`.
+    #: Labels that a worker must have: `zone=a,b`, `lifecycle!=spot`, `gpu`, `!gpu`, `avx2|avx512`.
     constraints: Sequence[str]
     #: Labels that a worker should have if there is a choice.
     prefer: Sequence[str]
@@ -116,23 +117,36 @@ class ImageOptions(TypedDict, total=False):
     entrypoint: str
 
 
-class Options(Needs, ImageOptions, total=False):
+class ProjectOptions(TypedDict, total=False):
+    """The code, environment and data that go with a job of programs, of functions or of a Dask worker."""
+
+    #: A directory, as `--ship` takes it: tasks start in their own copy. Or a list of modules, packages and their paths,
+    #: which tasks can import.
+    ship: str | os.PathLike[str] | Sequence[str | os.PathLike[str] | ModuleType]
+    #: Run in the environment of the shipped directory's `uv.lock` or `pyproject.toml`.
+    uv: bool
+    #: Run in an environment with the packages of this requirements file.
+    requirements: str | os.PathLike[str]
+    #: Variables of the tasks, in which placeholders are replaced; or a Python environment, see `Env`.
+    env: Env | Mapping[str, str]
+    #: Paths in the task's directory, and what is put there: `s3://bucket/key`, `job:41/PATH`,
+    #: `https://HOST/PATH#sha256=HEX`, or a local file or directory. In a list, each keeps its own name.
+    inputs: Inputs
+
+
+class Options(Needs, ImageOptions, ProjectOptions, total=False):
     """Options of a job of programs."""
 
-    #: Variables of the tasks; placeholders are replaced.
-    env: Mapping[str, str]
     #: Indexes: `0-999%50`, a number of tasks, or a range.
     array: str | int | range
-    #: A task for each: strings are `{line}`, mappings are `{column}` and `{row.column}`.
+    #: A task for each: strings are `{line}`, mappings and a data frame's rows are `{column}` and `{row.column}`.
     each: Iterable[str | Mapping[str, Any]]
-    #: A task for each combination of the values, `{name}`; the first name varies slowest.
+    #: A task for each combination of the values, `{name}`; the first name varies slowest. A string is read as
+    #: `--sweep` reads it: `001..003`, `0..1:0.1`, `a,b`.
     sweep: Mapping[str, Iterable[Any]]
     #: Pair the values of `sweep` instead of crossing them.
     zip: bool
-    #: Paths in the task's directory, and what is put there: `s3://bucket/key`, `job:41/PATH`,
-    #: `https://HOST/PATH#sha256=HEX` or a local file up to 1 MiB.
-    inputs: Mapping[str, str | os.PathLike[str]]
-    #: Patterns for files in the task's directory, and where these go: `s3://bucket/prefix/`.
+    #: Patterns for files or directories in the task's directory, and where these go: `s3://bucket/prefix/`.
     outputs: Mapping[str, str | Output]
     #: `DIR` or `DIR:10m`: a folder of the task's that its next attempt gets back; saved every 5 min by default, and when
     #: the task is stopped.
@@ -149,9 +163,12 @@ class Options(Needs, ImageOptions, total=False):
     request_id: str
 
 
-def build(command: Sequence[str] | str, options: Options, queue: str, store: Store) -> jobs.JobSpec:
+def build(command: Sequence[str] | str, options: Options, queue: str, store: Store, archives: Archives, *,
+          same_python: bool = False) -> jobs.JobSpec:
     """Makes the spec of a job, and stores its rows and files on the grid.
 
+    Args:
+        same_python: An environment of `uv` or `requirements` needs this interpreter's minor version.
     Raises:
         InvalidArgument: An option isn't valid; `field` names it.
     """
@@ -162,7 +179,8 @@ def build(command: Sequence[str] | str, options: Options, queue: str, store: Sto
     script = grammar.script(options.get("script", b""))
     if not script and not (words[0] if words else "image" in options):
         raise refuse("command", "no command is given", 'e.g. `client.submit(["echo", "hello"])`, or `script=`')
-    spec = needs(options, queue, options.get("env", {}))
+    project = Project.of(options)
+    spec = needs(options, queue, project.variables)
     spec.name = options.get("name") or _default_name(words)
     if not isinstance(reuse := options.get("reuse", False), bool):
         raise refuse("reuse", f"{reuse!r} is no bool", "give True or False")
@@ -171,16 +189,18 @@ def build(command: Sequence[str] | str, options: Options, queue: str, store: Sto
     spec.script = script
     add_image(spec, options)
     _tasks(spec, options, store)
-    for path, source in options.get("inputs", {}).items():
-        _input(spec, path, source, store)
     for glob, output in options.get("outputs", {}).items():
         to = output if isinstance(output, Output) else Output(output)
-        _below(glob, "outputs")
+        check_below(glob, "outputs")
         if not re.match(r"s3://[^/]+", to.prefix):
             raise refuse("outputs", f"`{to.prefix}` is not `s3://bucket/prefix/`", "e.g. 's3://lab/out/{job}/'")
         spec.outputs.add(glob=glob, prefix=to.prefix, optional=to.optional, stream=to.stream)
     _resuming(spec, options)
+    add_inputs(spec, options.get("inputs", {}), store, archives)
     _check_placeholders(spec)
+    _sweeps.warn_of_mistakes(spec)
+    project.add_to(spec, archives, store, same_python=same_python)
+    launcher.wrap(spec, project, archives, store)
     if script and spec.ByteSize() > grammar.MAX_SPEC_BYTES:
         hint = "pass data and programs as `inputs`, or install them on the workers"
         raise refuse("script", f"it is too large: a job has {grammar.MAX_SPEC_BYTES >> 10} KiB in all", hint)
@@ -301,7 +321,7 @@ def _resuming(spec: jobs.JobSpec, options: Options) -> None:
         if not isinstance(asked, str):
             raise refuse("checkpoint", f"{asked!r} is no text", 'name a directory, e.g. "ckpt" or "ckpt:10m"')
         path, _, interval = asked.partition(":")
-        _below(path, "checkpoint")
+        check_below(path, "checkpoint")
         spec.checkpoint.path = path
         if interval:
             spec.checkpoint.interval.CopyFrom(grammar.duration("checkpoint", interval))
@@ -333,6 +353,7 @@ def _tasks(spec: jobs.JobSpec, options: Options, store: Store) -> None:
     given = [name for name in ("array", "each", "sweep") if name in options]
     if len(given) > 1:
         raise refuse(given[0], f"`{given[0]}` and `{given[1]}` exclude one another", "give one of the two")
+    sources = [source for _, source in check_inputs(options.get("inputs", {}))]
     if "array" in options:
         ranges, limit = grammar.array("array", options["array"])
         if limit and spec.max_running not in (0, limit):
@@ -340,9 +361,9 @@ def _tasks(spec: jobs.JobSpec, options: Options, store: Store) -> None:
         spec.max_running = limit or spec.max_running
         spec.array.ranges.extend(ranges)
     elif "each" in options:
-        add_rows(spec, _without_mark(options["each"]), store)
+        add_rows(spec, _sweeps.checked(_without_mark(_sweeps.rows(options["each"])), sources), store)
     elif "sweep" in options:
-        add_rows(spec, sweep_rows(options["sweep"], options.get("zip", False)), store)
+        add_rows(spec, _sweeps.checked(sweep_rows(options["sweep"], options.get("zip", False)), sources), store)
 
 
 def _without_mark(rows: Iterable[Any]) -> Iterable[Any]:
@@ -353,7 +374,7 @@ def _without_mark(rows: Iterable[Any]) -> Iterable[Any]:
 
 def sweep_rows(sweep: Mapping[str, Iterable[Any]], paired: bool) -> Iterable[dict[str, Any]]:
     """A row for each combination, or for each pair."""
-    values = [list(column) for column in sweep.values()]
+    values = [_sweeps.values(name, column) for name, column in sweep.items()]
     if paired and len({len(column) for column in values}) > 1:
         lengths = ", ".join(f"`{name}` {len(column)}" for name, column in zip(sweep, values))
         raise refuse("sweep", f"paired lists must have the same length: {lengths}")
@@ -398,52 +419,8 @@ def add_rows(spec: jobs.JobSpec, rows: Iterable[Any], store: Store) -> None:
     spec.array.ranges.add(first=0, last=total - 1, step=1)
 
 
-def add_file(spec: jobs.JobSpec, path: str, content: bytes, store: Store, *, executable: bool = False) -> None:
-    """Adds a small file that travels along with the job."""
-    pieces = (content[at : at + CHUNK_BYTES] for at in range(0, len(content), CHUNK_BYTES))
-    blob = jobs.Blob(chunk_hashes=[store(piece) for piece in pieces], size=len(content))
-    spec.files.add(path=path, blob=blob, executable=executable)
-
-
-def _input(spec: jobs.JobSpec, path: str, source: str | os.PathLike[str], store: Store) -> None:
-    _below(path, "inputs")
-    text = os.fspath(source)
-    if text.startswith("s3://"):
-        if not re.match(r"s3://[^/]+/", text):
-            raise refuse("inputs", f"`{text}` is not `s3://bucket/key`", "a trailing `/` means all below it")
-    elif text.startswith("job:"):
-        if not re.match(r"job:\d+(\.(\d+|\{[A-Za-z_][A-Za-z0-9_.]*\}))?/.", text):
-            raise refuse("inputs", f"`{text}` is not `job:41/PATH` or `job:41.7/PATH`")
-    elif text.startswith("https://"):
-        if not re.fullmatch(r"https://[^/].*#sha256=([0-9A-Fa-f]{64}|.*\{.+\}.*)", text):
-            hint = "write https://HOST/PATH#sha256=HEX, with the 64 digits that `sha256sum` prints"
-            raise refuse("inputs", f"`{text}` needs its checksum", hint)
-    elif "://" in text:
-        hint = "sources are `s3://bucket/key`, `job:41/PATH`, `https://HOST/PATH#sha256=HEX` or a local file"
-        raise refuse("inputs", f"`{text}` can't be staged", hint)
-    else:
-        file = Path(text)
-        try:
-            # The size of a pipe or a device is known only by reading it.
-            with file.open("rb") as reader:
-                content = reader.read(MAX_LOCAL_FILE_BYTES + 1)
-            if len(content) > MAX_LOCAL_FILE_BYTES:
-                hint = "copy it to S3, and stage it from there"
-                raise refuse("inputs", f"`{file}` has more than 1 MiB, the limit for a local input file", hint)
-            add_file(spec, path, content, store, executable=os.access(file, os.X_OK))
-        except OSError as error:
-            raise refuse("inputs", f"can't read `{file}`: {error.strerror}") from error
-        return
-    spec.inputs.add(source=text, path=path)
-
-
-def _below(path: str, field: str) -> None:
-    if not path or path.startswith("/") or ".." in path.split("/") or "\0" in path:
-        raise refuse(field, f"`{path}` is not a path below the task's directory")
-
-
 def _check_placeholders(spec: jobs.JobSpec) -> None:
-    known = {"index", "job", "attempt", *spec.array.rows.placeholders}
+    known = {*_sweeps.BUILT_IN, *spec.array.rows.placeholders}
     places = [("command", word) for word in spec.command] + [("env", value) for value in spec.env.values()]
     places += [("inputs", text) for one in spec.inputs for text in (one.source, one.path)]
     places += [("outputs", text) for one in spec.outputs for text in (one.glob, one.prefix)] + [("name", spec.name)]

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import datetime
 import html
+import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from typing import TYPE_CHECKING, Any, overload
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
+from . import _shared_values
 from ._text import one_line
 from ._wire import Message, jobs, queues, workers
 
@@ -55,11 +57,12 @@ class _Html:
 
 def table(rows: Iterable[object], columns: Sequence[str]) -> str:
     """An HTML table of some attributes."""
+    return _table(columns, ([_cell(getattr(row, name)) for name in columns] for row in rows))
+
+
+def _table(columns: Iterable[str], rows: Iterable[Iterable[str]]) -> str:
     head = "".join(f"<th>{html.escape(name)}</th>" for name in columns)
-    body = "".join(
-        "<tr>" + "".join(f"<td>{html.escape(_cell(getattr(row, name)))}</td>" for name in columns) + "</tr>"
-        for row in rows
-    )
+    body = "".join("<tr>" + "".join(f"<td>{html.escape(cell)}</td>" for cell in row) + "</tr>" for row in rows)
     return f"<table><thead><tr>{head}</tr></thead><tbody>{body}</tbody></table>"
 
 
@@ -133,6 +136,8 @@ class JobInfo(_Html):
     #: Tasks that got the outputs of an earlier job instead of running, and the newest of those jobs.
     reused_tasks: int = 0
     reused_job_id: int | None = None
+    #: Published objects that another task of the job has overwritten.
+    overwritten_outputs: int = 0
 
     @property
     def ended(self) -> bool:
@@ -152,6 +157,7 @@ class JobInfo(_Html):
             job.priority, job.task_count, TaskCounts.of(job.tasks), _exit_code(job), word(jobs.Cause, job.cause),
             job.reason, moment(job, "create_time"), moment(job, "start_time"), moment(job, "end_time"), failures,
             job.cost_nanos / 1e9 if job.HasField("cost_nanos") else None, job.reused_tasks, job.reused_job_id or None,
+            job.overwritten_outputs,
         )  # fmt: skip
 
 
@@ -205,6 +211,8 @@ class Task(_Html):
     attempts: tuple[Attempt, ...] = ()
     #: `sha256:HEX` of the image that the task ran in.
     image_digest: str | None = None
+    #: The task's parameters: its row of `sweep` or `each`, or the plain arguments of its call of `map`.
+    row: Mapping[str, Any] | str | None = field(default=None, hash=False)
 
     @classmethod
     def of(cls, task: jobs.Task) -> Task:
@@ -214,6 +222,7 @@ class Task(_Html):
             word(jobs.Cause, task.cause), task.detail, task.worker, moment(task, "create_time"),
             moment(task, "start_time"), moment(task, "end_time"), task.seconds, task.cpu_seconds, task.max_memory_mib,
             tuple(Attempt.of(one) for one in task.attempts), task.image_digest or None,
+            json.loads(task.row) if task.row else None,
         )  # fmt: skip
 
 
@@ -247,11 +256,29 @@ class Tasks(Sequence[Task]):
         return f"<{len(self._tasks)} tasks>"
 
     def _repr_html_(self) -> str:
-        return table(self._tasks[:50], TASK_COLUMNS) + ("" if len(self) <= 50 else f"<p>of {len(self)} tasks</p>")
+        shown = self[:50].columns()
+        names = [TASK_COLUMNS[0], *list(shown)[len(TASK_COLUMNS) :], *TASK_COLUMNS[1:]]
+        # Parameters are not rounded: a learning rate of 0.0001 would be shown as 0.000.
+        cells = [[_cell(one) if name in TASK_COLUMNS or one is None else str(one) for one in shown[name]] for name in names]
+        notes = ["" if len(self) <= 50 else f"of {len(self)} tasks", self.shared_by_failures()]
+        return _table(names, zip(*cells)) + "".join(f"<p>{html.escape(note)}</p>" for note in notes if note)
+
+    def shared_by_failures(self) -> str:
+        """A sentence about a parameter value that all failed tasks have, such as `seed=3`; empty if there is none."""
+        failed, succeeded = (
+            [task.row for task in self._tasks if task.state == state and isinstance(task.row, Mapping)]
+            for state in ("failed", "succeeded")
+        )
+        return _shared_values.note(failed, succeeded)
 
     def columns(self) -> dict[str, list[Any]]:
-        """A list of values for each column."""
-        return {name: [getattr(task, name) for task in self._tasks] for name in TASK_COLUMNS}
+        """A list of values for each column. The tasks' parameters come last, as `row.NAME` if the name is taken."""
+        columns = {name: [getattr(task, name) for task in self._tasks] for name in TASK_COLUMNS}
+        rows = [{"line": task.row} if isinstance(task.row, str) else task.row for task in self._tasks]
+        named = [row if isinstance(row, Mapping) else {} for row in rows]
+        for name in dict.fromkeys(name for row in named for name in row):
+            columns[f"row.{name}" if name in TASK_COLUMNS else name] = [row.get(name) for row in named]
+        return columns
 
     def to_pandas(self) -> pandas.DataFrame:
         """A pandas frame, one row a task. Needs pandas."""
@@ -269,7 +296,7 @@ class Tasks(Sequence[Task]):
 
         whole = {"index": polars.UInt64, "attempt": polars.UInt32, "exit_code": polars.Int32, "cause": polars.String}
         times = dict.fromkeys(("create_time", "start_time", "end_time"), polars.Datetime("us", "UTC"))
-        return polars.DataFrame(self.columns(), schema_overrides={**whole, **times})
+        return polars.DataFrame(self.columns(), schema_overrides={**whole, **times}, strict=False)
 
 
 @dataclass(frozen=True)

@@ -16,8 +16,9 @@ import math
 import os
 import sys
 import weakref
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from types import ModuleType
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import dask.utils
@@ -28,10 +29,14 @@ from distributed.deploy.cluster import Cluster
 from distributed.deploy.spec import ProcessInterface, SpecCluster
 
 from . import _default, _watch
+from ._calls.making import is_own_code
+from ._env import Env
 from ._errors import MillgridError
+from ._files import Inputs, add_file
 from ._grammar import literal, refuse
 from ._jobs import TAIL_LINES, Job
-from ._spec import Needs, add_file, needs
+from ._ship.project import Project
+from ._spec import Needs, Options, build
 from ._views import JobInfo
 from ._wire import jobs
 
@@ -39,6 +44,7 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
     from ._client import Client
+    from ._generated.jobs_pb2 import JobSpec
 
 __all__ = ["MillgridCluster", "MillgridWorker"]
 
@@ -135,8 +141,8 @@ class MillgridCluster(SpecCluster):
         n_workers: The initial number of workers.
         client: The grid; by default that of the innermost `with millgrid.dev()`, else `millgrid.Client()`.
         walltime: Time limit of a worker, as `time`.
-        python: The interpreter on the workers; by default this one's path.
-        env: Variables of the workers.
+        python: The interpreter on the workers; by default that of their environment, or else this one's path.
+        env: Variables of the workers, or their Python environment, which needs `distributed`.
         host: Address that the scheduler listens on and workers reach it by; by default all interfaces, on a grid of
             this machine alone the loopback.
         interface: Network interface instead, of scheduler and workers.
@@ -146,6 +152,8 @@ class MillgridCluster(SpecCluster):
         worker_extra_args: More words for `dask worker`.
         scheduler_options: More options of `distributed.Scheduler`.
         dashboard_address: Where the dashboard listens; the loopback alone with a loopback `host`.
+        ship, uv, requirements, inputs: The workers' code, packages and data, as in `Client.submit`. Local files are
+            read when the cluster is created.
         options: What jobs need besides: queue, labels, constraints, priority, gpus, scratch, ...; by `name` jobs
             and workers are called `NAME-0`, `NAME-1`, ...
     Raises:
@@ -161,7 +169,7 @@ class MillgridCluster(SpecCluster):
         client: Client | None = None,
         walltime: str | None = None,
         python: str | None = None,
-        env: Mapping[str, str] | None = None,
+        env: Env | Mapping[str, str] | None = None,
         host: str | None = None,
         interface: str | None = None,
         protocol: str | None = None,
@@ -174,14 +182,20 @@ class MillgridCluster(SpecCluster):
         loop: Any = None,
         silence_logs: Any = "error",
         shutdown_on_close: bool = True,
+        ship: str | os.PathLike[str] | Sequence[str | os.PathLike[str] | ModuleType] = (),
+        uv: bool = False,
+        requirements: str | os.PathLike[str] | None = None,
+        inputs: Inputs = (),
         **options: Unpack[Needs],
     ) -> None:
         self._grid_client = client or _default.client()
-        self._variables = dict(env or {})
         if not isinstance(cores, int) or cores < 1:
             raise refuse("cores", f"{cores!r} is not a positive whole number")
         memory_bytes = int(dask.utils.parse_bytes(memory)) if memory is not None else 0
-        self._needs = cast(Needs, {"cpus": cores, "grace": GRACE, **options})
+        self._needs = cast(Options, {"cpus": cores, "grace": GRACE, **options})
+        self._needs.update({"env": env or {}, "ship": ship, "uv": uv, "inputs": inputs})
+        if requirements is not None:
+            self._needs["requirements"] = requirements
         if memory_bytes:
             self._needs["mem"] = f"{math.ceil(memory_bytes / (1 << 20))}M"
         if walltime is not None:
@@ -190,7 +204,11 @@ class MillgridCluster(SpecCluster):
         if unknown:
             known = ", ".join(sorted(Needs.__annotations__))
             raise refuse(unknown[0], "there is no such option", f"there are: {known}")
-        needs(self._needs, self._grid_client.settings.queue, self._variables)  # Wrong options are told at once.
+        project = Project.of({**self._needs, "python": python})
+        self._python = python or sys.executable
+        self._template = self._build()  # Wrong options are told at once.
+        if project.env is not None or project.is_built_by_worker:
+            self._python = self._template.command[0]
         settings = self._grid_client.settings
         local = settings.dev or all(map(_is_loopback, settings.endpoints))
         if host is None and interface is None and local:
@@ -198,12 +216,14 @@ class MillgridCluster(SpecCluster):
         if security is True:
             security = Security.temporary()
         self._tls = _certificates(security) if isinstance(security, Security) else {}
-        paths = [os.path.abspath(path or ".") for path in sys.path]
-        self._words = [python or sys.executable, "-c", _LAUNCH.format(paths=paths)]
+        plain = project.env is None and not project.is_built_by_worker
+        paths = [os.path.abspath(path or ".") for path in sys.path if plain or is_own_code(path)]
+        paths = [(is_own_code(path) and project.inside(path)) or path for path in paths]
+        self._words = [self._python, "-c", _LAUNCH.format(paths=paths)]
         self._words += ["--nthreads", str(cores), "--no-nanny", "--no-dashboard"]
         self._words += ["--death-timeout", f"{death_timeout:g}"]
         self._words += ["--memory-limit", str(memory_bytes)] if memory_bytes else []
-        self._words += [] if "chdir" in options else ["--local-directory", "dask"]
+        self._words += [] if "chdir" in options else ["--local-directory", "dask-scratch" if project.directory else "dask"]
         self._words += ["--interface", interface] if interface else ["--host", host] if host == "127.0.0.1" else []
         self._words += [*worker_extra_args]
         self._worker_name = options.get("name", "dask-worker")
@@ -285,11 +305,29 @@ class MillgridCluster(SpecCluster):
 
     # Workers as jobs
 
-    def _submit(self, name: str, scheduler: str) -> Job:
+    def _build(self) -> JobSpec:
+        """The part of a job that all workers share, so that they run the same code."""
         client = self._grid_client
-        spec = needs(self._needs, client.settings.queue, self._variables)
+        command, queue = [literal(self._python)], client.settings.queue
+        return build(command, self._needs, queue, client._blobs.store, client._archives, same_python=True)
+
+    def _submit(self, name: str, scheduler: str) -> Job:
+        try:
+            self._grid_client._archives.renew(self._template)
+            return self._submit_template(name, scheduler)
+        except MillgridError as error:
+            if error.reason != "BLOB_NOT_FOUND":
+                raise
+        # The grid has dropped the files, which no worker has used for a long time.
+        self._template = self._build()
+        return self._submit_template(name, scheduler)
+
+    def _submit_template(self, name: str, scheduler: str) -> Job:
+        client = self._grid_client
+        spec = jobs.JobSpec()
+        spec.CopyFrom(self._template)
         spec.name = name
-        spec.command.extend(map(literal, self.worker_command(name, scheduler)))
+        spec.command[:] = map(literal, self.worker_command(name, scheduler))
         for option, pem in self._tls.items():
             add_file(spec, f"tls/{option}.pem", pem, client._blobs.store)
         return client._submit(spec)

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from .._logs import LogLine
 from .._watch import Subscription
-from . import results
+from . import output, results
 
 if TYPE_CHECKING:
     from .executor import GridExecutor
@@ -45,6 +46,26 @@ class GridFuture(Future[T]):
         """Number of the job that the call is part of; none while it has not been sent."""
         task = self._call.task if self._call is not None else None
         return task.job.job_id if task is not None else None
+
+    def logs(self, *, follow: bool = False) -> Iterator[LogLine]:
+        """What the call has printed to either stream, line by line, with its traceback if it raised.
+
+        Short calls share a task. The lines are those of the whole task until it has ended, and also if compiled code or
+        a child process has printed there.
+
+        Args:
+            follow: Wait for the call to start, and go on until it has ended.
+        """
+        call = self._call
+        if call is None or call.executor is None:
+            return iter(())
+        task = call.executor._task_of(call, wait=follow)
+        if task is None or not (follow or task.running or task.attempt):
+            return iter(())
+        grid = call.executor._client._grid
+        if task.ended and task.attempt and len(task.calls) > 1:
+            return output.of_call(grid, task.job.job_id, task.index, task.attempt, task.calls.index(call))
+        return output.of_task(grid, task.job.job_id, task.index, follow=follow)
 
 
 @dataclass(eq=False)

@@ -9,6 +9,7 @@ says, whatever leader or worker was lost on the way.
 from __future__ import annotations
 
 import contextlib
+import contextvars
 import itertools
 import os
 import sys
@@ -32,6 +33,7 @@ from .._wire import RETRY_JOB, SUBMIT_JOB, jobs, request_id
 from . import payload, results
 from .calls import Call, GridFuture, Job, Line, Task, set_running, settle, settle_quietly
 from .chunks import next_tasks
+from .output import TaskStreams
 from .payload import CallOptions, Pickled, function_name
 from .recall import recall
 from .specs import Specs
@@ -79,6 +81,7 @@ class GridExecutor(Executor):
         # With these options each task has one call: they are meant for a call, and hold for a task.
         self._single = any(options.get(name) for name in ("time", "retries", "at_most_once", "max_failures"))
         self._specs = Specs(client, options)
+        self._streams = TaskStreams(client._grid) if options.get("stream_output") else None
         _EXECUTORS.add(self)
 
     def __repr__(self) -> str:
@@ -170,7 +173,18 @@ class GridExecutor(Executor):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         """Waits for all calls; after Ctrl-C for those that have begun alone, and after another one for none."""
-        self.shutdown(cancel_futures=kind is not None and issubclass(kind, KeyboardInterrupt))
+        interrupted = kind is not None and issubclass(kind, KeyboardInterrupt)
+        if interrupted:
+            self._tell_interrupt("cancelling the calls that haven't started, and waiting for the others")
+        self.shutdown(cancel_futures=interrupted)
+
+    def _tell_interrupt(self, action: str) -> None:
+        """Says what happens after the first Ctrl-C, if there are calls that it affects."""
+        with self._changed:
+            running = sum(call.future.running() for call in self._open_calls)
+            if not self._open_calls:
+                return
+        logger.warning("millgrid: %s (%d running); press Ctrl-C again to leave them running", action, running)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Takes no more calls. With `wait`, returns when all have ended.
@@ -217,6 +231,12 @@ class GridExecutor(Executor):
         with self._changed:
             self._changed.wait_for(lambda: not self._open_calls)
 
+    def _task_of(self, call: Call, *, wait: bool) -> Task | None:
+        """The task that a call was sent in; with `wait`, none only if the call has ended without being sent."""
+        with self._changed:
+            self._changed.wait_for(lambda: not wait or call.task is not None or call not in self._open_calls)
+            return call.task
+
     def usable(self) -> bool:
         """Whether the executor takes calls in this process."""
         return not self._shutdown and self._pid == os.getpid()
@@ -243,6 +263,8 @@ class GridExecutor(Executor):
     def _enqueue(self, fn: Callable[..., Any], chunk: int, calls: list[Call], name: str = "") -> None:
         if not calls:
             return
+        if self._streams is not None:
+            self._streams.context = contextvars.copy_context()
         with self._changed:
             self._alive()
             first = self._dispatcher is None
@@ -369,7 +391,7 @@ class GridExecutor(Executor):
                     if task.ended or (task.attempt and task.attempt >= news.attempt):
                         continue
                     task.attempt, task.ended = news.attempt, True
-                plain = results.plain_answers(self._client, news, job.line.name)
+                plain = None if self._streams else results.plain_answers(self._client, news, job.line.name)
                 if plain is not None:
                     self._read(task, news, plain)
                     continue
@@ -381,12 +403,16 @@ class GridExecutor(Executor):
                 return
             task.running = True
             calls = list(task.calls)
+        if self._streams is not None:
+            self._streams.began(task.job.job_id, task.index, task.job.line.name)
         for call in calls:
             set_running(call.future)
 
     def _read(self, task: Task, news: jobs.Task, plain: results.Answers | None = None) -> None:
         """Reads what a task has answered, unless that was read already (`plain`), and settles its calls."""
         try:
+            if self._streams is not None and news.attempt:
+                self._streams.ended(news.job_id, news.index, task.job.line.name)
             self._answered(task, news, plain)
         except BaseException as error:
             self._fail(task.calls, error)
@@ -590,8 +616,16 @@ def _aside(work: Callable[..., None], *arguments: object) -> None:
 def _at_exit() -> None:
     """As for Python's own executors: the program exits when all pending calls have ended."""
     for executor in list(_EXECUTORS):
-        if executor._pid == os.getpid():
+        if executor._pid != os.getpid():
+            continue
+        try:
+            if isinstance(getattr(sys, "last_value", None), KeyboardInterrupt):
+                executor._tell_interrupt("waiting for all submitted calls before exiting")
             executor._drain()
+        except KeyboardInterrupt:
+            for left in list(_EXECUTORS):
+                left._leave()
+            return
 
 
 # This hook runs before that of `concurrent.futures.thread`, whose threads read the results.

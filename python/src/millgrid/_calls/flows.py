@@ -51,7 +51,7 @@ def add_call(flow: Flow, what: Callable[..., Any], args: tuple[Any, ...], kwargs
     spec.name = f"{flow.name}/{spec.name}"
     where = f"{client._storage.prefix}flows/{flow._request.request_id}/"
     position = len(flow.jobs)
-    spec.outputs.add(glob="values/*", prefix=f"{where}{position}/")
+    spec.outputs[0].prefix = f"{where}{position}/"
     for number in used:
         spec.inputs.add(source=f"{where}{number}/value", path=f"inputs/{number}")
     if pickled.size > payload.INLINE_BYTES:
@@ -61,7 +61,9 @@ def add_call(flow: Flow, what: Callable[..., Any], args: tuple[Any, ...], kwargs
         add_rows(spec, [payload.row([pickled.data])], client._blobs.store)
     success = jobs.DEPENDENCY_CONDITION_SUCCESS
     edges = [(job, success, ()) for job in used.values()]
-    return flow._add(spec, edges, cast("type[FlowJob]", FlowCall))
+    job = flow._add(spec, edges, cast("type[FlowJob]", FlowCall))
+    job._streams_output = options.get("stream_output", False)
+    return job
 
 
 def _pickled(

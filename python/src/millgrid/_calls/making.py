@@ -6,19 +6,23 @@ import os
 import site
 import sys
 from functools import lru_cache
+from importlib import resources
 from pathlib import Path
 
 from .._env import Env
-from .._spec import Store, add_file
+from .._files import Store, add_file
 from .._wire import jobs
-from . import maker
 
-#: Starts the environment's interpreter; makes it before where it is not whole. A home may be shared by images and by
-#: machines of different kinds, so that each has environments of its own. What is needed for making lies beside the
-#: file that is run, or where the task starts.
-LAUNCH = (
+#: Sets the environment's path. A home may be shared by images and by machines of different kinds, so that each has
+#: environments of its own.
+DIRECTORY = (
     'u=$(uname -nm); export MILLGRID_ENV_DIR="${XDG_CACHE_HOME:-${HOME:-/tmp}/.cache}/millgrid/envs/'
-    '$MILLGRID_ENV-${u%% *}-${u##* }${MILLGRID_IMAGE_DIGEST:+-}${MILLGRID_IMAGE_DIGEST#*:}"; '
+    '$MILLGRID_ENV-${u%% *}-${u##* }${MILLGRID_IMAGE_DIGEST:+-}${MILLGRID_IMAGE_DIGEST#*:}"'
+)
+#: Starts the environment's interpreter; makes it before where it is not whole. What is needed for making lies beside
+#: the file that is run, or where the task starts.
+LAUNCH = (
+    f"{DIRECTORY}; "
     'e=$MILLGRID_ENV_DIR/bin/python; '
     # Only tasks make the environment, since people read their logs; a fork server waits until it is there.
     'if test -n "$MILLGRID_FORK_SERVER"; then i=0; while ! test -e "$MILLGRID_ENV_DIR/made"; do '
@@ -29,17 +33,22 @@ LAUNCH = (
     'for p in "$@"; do "$p" -c "import sys; sys.exit(sys.version_info < (3, 8))" 2>/dev/null && exec "$p" "$m" "$@"; '
     'done; echo "* refused mismatch none of these interpreters works here: $*"; exit 127'
 )
-_FILE = "millgrid_env.py"
+FILE = "millgrid_env.py"
 
 
 def add(spec: jobs.JobSpec, environment: Env, store: Store) -> None:
     """Adds the environment's lock, and the program that makes it."""
     spec.env["MILLGRID_ENV"] = environment.key()
-    spec.env["MILLGRID_ENV_FILE"] = _FILE
-    add_file(spec, _FILE, _source(), store)
+    spec.env["MILLGRID_ENV_FILE"] = FILE
+    add_file(spec, FILE, source(), store)
     add_file(spec, "call.lock", environment.lock(), store)
     # A fork server is started by the same words as tasks, and needs the same files.
-    spec.fork_server.files.extend([_FILE, "call.lock"])
+    spec.fork_server.files.extend([FILE, "call.lock"])
+
+
+def interpreters(*, in_image: bool) -> list[str]:
+    """The interpreters that a task tries, in order. In an image, the client's path may lead to another version."""
+    return [*([] if in_image else [sys.executable]), f"python{sys.version_info[0]}.{sys.version_info[1]}", "python3"]
 
 
 def is_own_code(path: str) -> bool:
@@ -60,5 +69,6 @@ def _stdlib() -> frozenset[str]:
 
 
 @lru_cache(maxsize=1)
-def _source() -> bytes:
-    return Path(maker.__file__).read_bytes()
+def source() -> bytes:
+    """The program that builds an environment on a worker."""
+    return resources.files("millgrid._calls").joinpath("maker.py").read_bytes()

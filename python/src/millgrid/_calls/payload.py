@@ -9,10 +9,9 @@ import pickle
 import platform
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache, partial
-from pathlib import Path
-from types import ModuleType
+from importlib import resources
 from typing import TYPE_CHECKING, Any
 
 import cloudpickle
@@ -20,10 +19,12 @@ import cloudpickle
 from .. import _archive
 from .._env import Env
 from .._errors import Unpicklable
+from .._files import MAX_LOCAL_FILE_BYTES, add_file, add_inputs, check_inputs
 from .._grammar import literal, refuse
-from .._spec import MAX_LOCAL_FILE_BYTES, ImageOptions, Needs, add_file, add_image, add_rows, needs
+from .._ship.project import Project
+from .._spec import ImageOptions, Needs, ProjectOptions, add_image, add_rows, needs
 from .._wire import jobs, request_id
-from . import making, pickles
+from . import making, pickles, support
 from .fit import refuse_if_nowhere
 from .shared import SHARED_BYTES, Shared
 
@@ -52,18 +53,16 @@ _LAUNCH = (
 _FILE = "millgrid_call.py"
 
 
-class CallOptions(Needs, ImageOptions, total=False):
+class CallOptions(Needs, ImageOptions, ProjectOptions, total=False):
     """Options of calls of functions, in addition to those shared with jobs of programs."""
 
-    #: Variables of the tasks; or the Python environment that calls run in, see `Env`.
-    env: Env | Mapping[str, str]
     #: The interpreter on the worker; by default the client's own where it is there, else the same version on the PATH.
     python: str
     #: Each task in a process of its own. Else those of one client that ask for the same follow one another in a process
     #: that has nothing left of the last one: no thread, child or open file, no change but in its modules.
     fresh: bool
-    #: Modules, packages or folders of Python code that workers don't have: they travel along.
-    ship: Sequence[str | os.PathLike[str] | ModuleType]
+    #: Print what the calls print while they run, in your terminal or notebook.
+    stream_output: bool
 
 
 @dataclass(frozen=True)
@@ -153,22 +152,16 @@ def check(client: Client, options: CallOptions) -> jobs.JobSpec:
     if unknown:
         known = ", ".join(sorted(CallOptions.__annotations__))
         raise refuse(sorted(unknown)[0], "there is no such option", f"there are: {known}")
-    spec = needs(options, client.settings.queue, _environment(options)[1])
+    project = Project.of(options)
+    if project.env is not None and options.get("python"):
+        raise refuse("python", "`env` already chooses the Python environment", "give one of the two")
+    check_inputs(options.get("inputs", {}))
+    spec = needs(options, client.settings.queue, project.variables)
     add_image(spec, options)
     if "image" in options and "entrypoint" not in options:
         # The entrypoint of an image may be a tool that takes no command.
         spec.image.entrypoint = ""
     return spec
-
-
-def _environment(options: CallOptions) -> tuple[Env, Mapping[str, str]]:
-    """The environment that the calls run in, and the variables of their tasks."""
-    asked, python = options.get("env", {}), options.get("python", "")
-    if not isinstance(asked, Env):
-        return Env(python=python), asked
-    if python:
-        raise refuse("python", "`env` already chooses the Python environment", "give one of the two")
-    return asked, asked.variables
 
 
 def make_spec(client: Client, function: Callable[..., Any], options: CallOptions, *, alone: bool,
@@ -177,30 +170,42 @@ def make_spec(client: Client, function: Callable[..., Any], options: CallOptions
 
     Args:
         alone: Each task has one call, and fails as its function does.
-        value: The result is for other jobs, too.
+        value: The result is for other jobs, too. The caller sets the prefix of the job's only output.
         code: The pickled function, if it was pickled before.
         name: The function's name, if it only stands for another one.
     """
     store = client._blobs.store
     spec = check(client, options)
-    environment, _ = _environment(options)
-    if "image" not in options:
+    project = Project.of(options)
+    environment = project.env or Env(python=options.get("python", ""))
+    if project.is_built_by_worker:
+        environment = replace(environment, python="python")
+    if "image" not in options and not project.is_built_by_worker:
         refuse_if_nowhere(client, environment)
     spec.name = spec.name or (name or function_name(function)).replace("{", "").replace("}", "")
     code = code or pickled_function(function)
     # The runner lies in the attempt's directory, so that tasks start there and go elsewhere themselves.
     chdir, spec.chdir = spec.chdir, ""
-    archives = {"env.zip": environment.code, "ship.zip": _shipped(tuple(_path(one) for one in options.get("ship", ())))}
+    add_inputs(spec, options.get("inputs", {}), store, client._archives)
+    project.add_to(spec, client._archives, store, same_python=True)
+    # Among the user's files, the runner's own must not be called `results` or `env`.
+    own = "millgrid_" if project.directory or options.get("inputs") else ""
+    codes = {"env": environment.code, "modules": environment.modules_code, "ship": project.zipped_modules()}
+    archives = {f"{own}{name}.zip": content for name, content in codes.items()}
     endings = {name: _archive.endings(content) for name, content in archives.items()}
     where = f"{client._storage.prefix}{request_id()}/" if client._storage.configured else ""
     # Whether calls may use the client's own packages; an `Env` has all that they need.
-    plain = not isinstance(options.get("env"), Env)
+    plain = project.env is None and not project.is_built_by_worker
+    paths = [os.path.abspath(path or ".") for path in sys.path if plain or making.is_own_code(path)]
+    shipped = {path: inside for path in paths if making.is_own_code(path) and (inside := project.inside(path))}
     head: dict[str, Any] = {
         "python": f"{sys.implementation.name} {sys.version_info[0]}.{sys.version_info[1]}",
         "cloudpickle": cloudpickle.__version__ if b"cloudpickle" in code else "",
         "platform": f"{platform.system()} {platform.machine()}",
         "modules": _versions(),
-        "path": [os.path.abspath(path or ".") for path in sys.path if plain or making.is_own_code(path)],
+        "path": [path for path in paths if path not in shipped],
+        "project": list(dict.fromkeys([*shipped.values(), "."])) if project.directory else [],
+        "own": own,
         "archives": [name for name, content in archives.items() if content],
         "unpack": [name for name, those in endings.items() if those - _archive.IMPORTED],
         "compiled": any(those & _archive.COMPILED for those in endings.values()),
@@ -215,34 +220,35 @@ def make_spec(client: Client, function: Callable[..., Any], options: CallOptions
     }
     spec.env[MARK] = "1"
     spec.env["MILLGRID_CALL_FILE"] = _FILE
-    # In an image, the path of the client's interpreter may lead to another version.
-    own = [] if "image" in options else [sys.executable]
-    wanted = [environment.python] if environment.python else [
-        *own, f"python{sys.version_info[0]}.{sys.version_info[1]}", "python3",
-    ]  # fmt: skip
+    wanted = [environment.python] if environment.python else making.interpreters(in_image="image" in options)
     spec.command.extend(["/bin/sh", "-c", literal(making.LAUNCH) if environment.is_made else _LAUNCH, "sh"])
     spec.command.extend(map(literal, wanted))
     if environment.is_made:
         making.add(spec, environment, store)
     add_file(spec, _FILE, _source(), store)
-    spec.fork_server.files.append(_FILE)
+    add_file(spec, support.FILE, support.archive(), store)
+    spec.fork_server.files.extend([_FILE, support.FILE])
     if not options.get("fresh"):
-        spec.fork_server.group = client._group + _meaning(head, archives)
+        spec.fork_server.group = client._group + _meaning(head, archives, spec)
     spec.answers = True
     add_file(spec, "call.head", pickle.dumps(head, 4), store)
     if head["function"] is None:
         _add_code(client, spec, "call.function", code, where)
     for name in head["archives"]:
         _add_code(client, spec, name, archives[name], where)
-    if where and not value:
-        spec.outputs.add(glob="results/*", prefix=where + "{job}/{index}/{attempt}/", optional=True)
+    if value:
+        spec.outputs.add(glob=f"{own}values/*")
+    elif where:
+        spec.outputs.add(glob=f"{own}results/*", prefix=where + "{job}/{index}/{attempt}/", optional=True)
     return spec
 
 
-def _meaning(head: Mapping[str, Any], archives: Mapping[str, bytes]) -> str:
+def _meaning(head: Mapping[str, Any], archives: Mapping[str, bytes], spec: jobs.JobSpec) -> str:
     """A name that calls have in common for which `import` means the same: only these may share a process, which keeps
     the modules that it has imported."""
-    digest = hashlib.sha256(pickle.dumps([head["chdir"], head["path"], head["archives"]], 4))
+    digest = hashlib.sha256(pickle.dumps([head["chdir"], head["path"], head["project"], head["archives"]], 4))
+    for archive in spec.archives:
+        digest.update(archive.hash)
     for name in head["archives"]:
         digest.update(hashlib.sha256(archives[name]).digest())
     return digest.hexdigest()[:32]
@@ -253,7 +259,10 @@ def _add_code(client: Client, spec: jobs.JobSpec, path: str, content: bytes, whe
     if len(content) <= MAX_LOCAL_FILE_BYTES:
         add_file(spec, path, content, client._blobs.store)
         return
-    url = f"{where or client._storage.prefix}{path}"
+    if not where:
+        client._archives.add_bytes(spec, path, content)
+        return
+    url = f"{where}{path}"
     client._storage.put(url, [content])
     spec.inputs.add(source=url, path=path)
 
@@ -273,9 +282,9 @@ def add_rows_of_calls(client: Client, spec: jobs.JobSpec, tasks: Sequence[Sequen
     add_rows(spec, rows, client._blobs.store)
 
 
-def add_large(client: Client, spec: jobs.JobSpec) -> None:
-    """Makes a job of calls whose arguments lie on S3: each row is `{key}`."""
-    spec.inputs.add(source=f"{client._storage.prefix}arguments/{{key}}", path="call.arguments")
+def add_large(client: Client, spec: jobs.JobSpec, column: str = "key") -> None:
+    """Makes a job of calls whose arguments lie on S3: each row has their key in this column."""
+    spec.inputs.add(source=f"{client._storage.prefix}arguments/{{{column}}}", path="call.arguments")
 
 
 def upload(client: Client, call: Pickled) -> str:
@@ -298,28 +307,11 @@ def _file_of(function: Callable[..., Any]) -> str:
 
 @lru_cache(maxsize=1)
 def _source() -> bytes:
-    """The program that tasks run, as one file; without those of its parts that aren't there."""
+    """The program that tasks run, as one file."""
     # Only the first statement of a file may be of this kind.
     first = b"from __future__ import annotations\n"
-    parts = [path for name in _PROGRAM if (path := Path(__file__).with_name(name)).exists()]
+    parts = [resources.files("millgrid._calls").joinpath(name) for name in _PROGRAM]
     return first + b"".join(path.read_bytes().replace(first, b"", 1) for path in parts)
-
-
-def _path(one: str | os.PathLike[str] | ModuleType) -> str:
-    if isinstance(one, ModuleType):
-        paths = list(getattr(one, "__path__", ()))
-        return paths[0] if paths else str(one.__file__)
-    return os.fspath(one)
-
-
-def _shipped(paths: tuple[str, ...]) -> bytes:
-    """A zip of packages and modules, each below its own name."""
-    files: dict[str, Path] = {}
-    for path in map(Path, paths):
-        if not path.exists():
-            raise refuse("ship", f"there is no `{path}`", "name a module, a package or a folder of Python code")
-        files.update(_archive.below(path))
-    return _archive.pack(files)
 
 
 def _versions() -> dict[str, str]:

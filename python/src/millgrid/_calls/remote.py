@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, cast, overload
 
+import cloudpickle
+
 from .. import _default
 from .._errors import Unpicklable
 from .._grammar import refuse
@@ -20,6 +22,7 @@ from . import results as answers
 from .calls import GridFuture
 from .executor import GridExecutor
 from .inline import InlineCalls, inline_future
+from .parameters import CALL, Parameters
 from .payload import CallOptions, function_name
 
 if TYPE_CHECKING:
@@ -115,6 +118,8 @@ class RemoteFunction(Generic[P, T]):
         module = sys.modules.get(self.function.__module__)
         if self.function.__module__ != "__main__" and getattr(module, name, None) is self:
             return name  # A name that can be imported.
+        if self.function.__module__ == "__main__":
+            return (_restorer(), (self.function, cloudpickle.dumps(self.options)))
         return (RemoteFunction, (self.function, None, self.options))
 
     def __repr__(self) -> str:
@@ -184,7 +189,10 @@ class RemoteFunction(Generic[P, T]):
         spec.env[payload.MARK] = str(chunksize)
         self._add_calls(client, spec, calls, chunksize, name)
         job = client._submit(spec)
-        return Calls(client, job.id, job._known)
+        submitted: Calls[T] = Calls(client, job.id, job._known)
+        if options.get("stream_output"):
+            submitted._start_stream(name)
+        return submitted
 
     def _add_calls(
         self,
@@ -196,11 +204,14 @@ class RemoteFunction(Generic[P, T]):
     ) -> None:
         """Rows of small arguments; if any are large, all of them go through S3."""
         tasks: list[list[payload.Pickled]] = []
+        parameters = Parameters(self.function)
+        rows: list[dict[str, object]] = []
         large = False
         while chunk := list(itertools.islice(calls, chunksize)):
             arguments = [payload.pickled(args, kwargs, name) for args, kwargs in chunk]
             size = sum(one.size for one in arguments)
             tasks.append(arguments)
+            rows.append(parameters.row(*chunk[0]) if chunksize == 1 else {})
             if size <= payload.ROW_BYTES and not any(one.buffers for one in arguments):
                 continue
             if chunksize > 1:
@@ -208,15 +219,15 @@ class RemoteFunction(Generic[P, T]):
                 raise Unpicklable(f"arguments of `{name}` have {size} bytes, 92 KiB at most in one task", hint=hint)
             if not large:
                 # Without a store for large arguments, this raises before anything is sent.
-                payload.add_large(client, spec)
+                payload.add_large(client, spec, CALL)
                 large = True
             # Large arguments go to S3 at once, and don't stay in memory.
             tasks[-1] = [payload.Pickled(b"", key=payload.upload(client, arguments[0]))]
-        if not large:
-            return add_rows(spec, (payload.row(one.data for one in task) for task in tasks), client._blobs.store)
-        with ThreadPoolExecutor(_UPLOADS, "millgrid-uploads") as uploads:
-            keys = list(uploads.map(lambda task: task[0].key or payload.upload(client, task[0]), tasks))
-        add_rows(spec, ({"key": key} for key in keys), client._blobs.store)
+        sent: Iterable[str] = (payload.row(one.data for one in task) for task in tasks)
+        if large:
+            with ThreadPoolExecutor(_UPLOADS, "millgrid-uploads") as uploads:
+                sent = list(uploads.map(lambda task: task[0].key or payload.upload(client, task[0]), tasks))
+        add_rows(spec, ({**row, CALL: call} for row, call in zip(rows, sent)), client._blobs.store)
 
     def _executor(self) -> GridExecutor:
         client = self._client or _default.client()
@@ -225,6 +236,24 @@ class RemoteFunction(Generic[P, T]):
             if executor is None or not executor.usable():
                 executor = self._executors[id(client)] = GridExecutor(client, self.options)
             return executor
+
+
+def _restorer() -> Callable[[Callable[..., Any], bytes], Callable[..., Any]]:
+    """Unpickles a remote function of a script. It is pickled by value, so it also works where millgrid is missing."""
+
+    def restore(function: Callable[..., Any], options: bytes) -> Callable[..., Any]:
+        import importlib
+        import pickle
+
+        try:
+            remote_function = importlib.import_module("millgrid").RemoteFunction
+        except ImportError:
+            return function
+        restored: Callable[..., Any] = remote_function(function, None, pickle.loads(options))
+        return restored
+
+    restore.__module__ = "__main__"
+    return restore
 
 
 @overload

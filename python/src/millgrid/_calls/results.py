@@ -29,6 +29,7 @@ from .._errors import (
     WaitTimeout,
 )
 from .._grammar import refuse
+from .._jobs import telling_interrupt
 from .._watch import ENDED_TASK, Change, pages
 from .._wire import jobs
 from . import pickles
@@ -162,7 +163,7 @@ def _stored(client: Client, task: jobs.Task, file: str) -> Any:
     for stored in page.stored:
         versions.update({one.path: (one.url, one.etag) for one in client._storage.manifest(stored)})
     path = f"values/{file}" if file == "value" else f"results/{file}"
-    url, etag = versions[path]
+    url, etag = versions.get(f"millgrid_{path}") or versions[path]
     if not etag:
         raise ResultLost(f"can't tell which version of {url} holds the result", reason="NO_VERSION")
     _, body = client._storage.get(url, etag)
@@ -221,7 +222,7 @@ def _refused(word: str, text: str, name: str, worker: str) -> CallFailed:
     if word == "module":
         hint = (
             "install it on the workers with `env=millgrid.Env.current()`, name their interpreter with `python=`, "
-            "or send your own code with `ship=`"
+            "or send your own code with `ship='.'`"
         )
         return MissingModule(f"`{name}` can't run on {worker}: {text}", hint=hint, reason="MISSING_MODULE")
     if word == "large":
@@ -322,7 +323,8 @@ def as_they_come(client: Client, job: Job, timeout: float | None = None) -> Iter
     try:
         while len(told) < known.task_count:
             try:
-                index, found = read.get(timeout=None if deadline is None else max(0.0, deadline - time.monotonic()))
+                with telling_interrupt([job]):
+                    index, found = read.get(timeout=None if deadline is None else max(0.0, deadline - time.monotonic()))
             except queue.Empty:
                 hint = "the job is still running; you can read the remaining results later"
                 text = f"{known.task_count - len(told)} tasks of job {job.id} have not ended within {timeout:g} s"
@@ -332,6 +334,7 @@ def as_they_come(client: Client, job: Job, timeout: float | None = None) -> Iter
             if index not in told:
                 told.add(index)
                 yield index, found
+        job._finish_stream()
     finally:
         subscription.close()
         readers.shutdown(wait=False, cancel_futures=True)

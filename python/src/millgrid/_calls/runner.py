@@ -10,6 +10,7 @@ The program writes frames to standard output, a line each; what the functions wr
     N stored NAME SIZE        the result is in the file NAME, which is published on S3
     N raised BASE64           pickled: the pickled exception or None, its traceback, and all of it as text
     N refused WORD TEXT       the call was not tried, or its result can't be sent; `*` for N: none was
+    wrote N SIZE              calls up to N, of several, have written SIZE bytes through Python's standard streams
     end COUNT SECONDS         every call was answered
 
 A call is answered before the next one begins, so that the first call without an answer is the one that ended the
@@ -18,6 +19,7 @@ interpreter.
 
 from __future__ import annotations
 
+import io
 import os
 import pickle
 import sys
@@ -53,8 +55,13 @@ class Runner:
         self.function: Callable[..., Any] = print
         #: The versions of those of the client's modules that were not compared yet.
         self.versions: dict[str, str] = dict(self.head["modules"])
+        #: Bytes that the calls have printed, and how many of them a frame has reported.
+        self.printed = self.reported = 0
 
     def frame(self, *words: object) -> None:
+        if self.printed > self.reported and isinstance(words[0], int):
+            self.reported = self.printed
+            self.frame("wrote", words[0], self.reported)
         line = " ".join(map(str, words)).encode() + b"\n"
         while line:
             line = line[os.write(self.frames, line) :]
@@ -76,6 +83,7 @@ class Runner:
         for name in head["archives"]:
             path = os.path.join(self.folder, name)
             sys.path.insert(0, unpacked(path) if name in head["unpack"] else path)
+        sys.path[:0] = [os.path.normpath(os.path.join(self.folder, path)) for path in head.get("project", ())]
         if head["chdir"]:
             os.chdir(head["chdir"])
         if head["cloudpickle"]:
@@ -124,7 +132,9 @@ class Runner:
         large = os.path.join(self.folder, "call.arguments")
         if os.path.exists(large):
             return [large]
-        calls: list[bytes] = pickle.loads(a2b_base64(os.environb[b"MILLGRID_ENTRY"]))
+        # In a row with readable arguments, the pickle is the last member. Decoding skips the quotes and the brace.
+        entry = os.environb[b"MILLGRID_ENTRY"].rpartition(b'"millgrid.call":')[2]
+        calls: list[bytes] = pickle.loads(a2b_base64(entry))
         return calls
 
     def arguments(self, call: str | bytes) -> Any:
@@ -137,6 +147,26 @@ class Runner:
     def run(self) -> bool:
         """Runs every call in turn; returns whether any raised."""
         calls = self.calls()
+        # The calls share one log. Counting their bytes lets the client tell whose lines are whose.
+        streams = (sys.stdout, sys.stderr) if len(calls) > 1 else ()
+        counted = [stream.buffer for stream in streams if type(stream) is io.TextIOWrapper]
+        for stream in counted:
+            vars(stream)["write"] = self.counting(stream.write)
+        try:
+            return self.run_each(calls)
+        finally:
+            for stream in counted:
+                vars(stream).pop("write", None)
+
+    def counting(self, write: Callable[[Any], int]) -> Callable[[Any], int]:
+        def counted(data: Any) -> int:
+            count = write(data)
+            self.printed += count or 0
+            return count
+
+        return counted
+
+    def run_each(self, calls: Sequence[str | bytes]) -> bool:
         any_raised = False
         # Unpickling may import any module, which may call `sys.exit()`.
         try:
@@ -189,7 +219,7 @@ class Runner:
         data = dumps(value, buffers)
         size = len(data) + sum(buffer.nbytes for buffer in buffers)
         if self.head["value"]:
-            store_file(os.path.join(self.folder, "values", "value"), data, buffers)
+            store_file(os.path.join(self.folder, self.head.get("own", "") + "values", "value"), data, buffers)
         if size <= INLINE_BYTES:
             if buffers:
                 data = dumps(value, None)
@@ -199,7 +229,7 @@ class Runner:
         elif not self.head["store"]:
             raise Refused("large", "the result has %d bytes, and no S3 location is configured" % size)
         else:
-            store_file(os.path.join(self.folder, "results", str(number)), data, buffers)
+            store_file(os.path.join(self.folder, self.head.get("own", "") + "results", str(number)), data, buffers)
             self.frame(number, "stored", number, size)
 
 
@@ -207,8 +237,6 @@ class Values(pickle.Unpickler):
     """Unpickles arguments; a reference to another job's result is read from the file staged for it."""
 
     def __init__(self, data: bytes | bytearray, folder: str, buffers: Sequence[bytearray] = ()) -> None:
-        import io
-
         pickle.Unpickler.__init__(self, io.BytesIO(data), buffers=buffers)
         self.folder = folder
 
@@ -294,6 +322,10 @@ def end(failed: bool) -> NoReturn:
     # The interpreter isn't taken apart: every answer is written, and threads that a function left are not waited for.
     os._exit(1 if failed else 0)
 
+
+if __name__ == "__main__":
+    # The client's cloudpickle and tblib (`support.py`) come before any that the worker has.
+    sys.path.insert(1, os.path.join(os.path.dirname(os.path.abspath(__file__)), "millgrid_libraries.zip"))
 
 # A fork server isn't the process of a task: there `server.py`, which follows in the same file, takes over.
 if __name__ == "__main__" and not os.environ.get("MILLGRID_FORK_SERVER"):

@@ -1,0 +1,1 @@
+"""Takes local directories, files and Python environments along with a job."""

@@ -1,0 +1,54 @@
+"""Lists the entries of a directory in the order of its archive."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from .ignore import Rules
+
+
+@dataclass(frozen=True)
+class Entry:
+    """A directory, regular file or symbolic link, as it was when it was listed."""
+
+    path: Path
+    #: The path in the archive.
+    name: str
+    mode: int
+    size: int
+    #: Changes whenever the content does.
+    version: tuple[int, int, int]
+
+    @classmethod
+    def of(cls, path: Path, name: str, found: os.stat_result) -> Entry:
+        """The entry of a file with this status."""
+        size = found.st_size if stat.S_ISREG(found.st_mode) else 0
+        version = (0, 0, 0) if stat.S_ISDIR(found.st_mode) else (found.st_ino, found.st_mtime_ns, found.st_ctime_ns)
+        return cls(path, name, found.st_mode, size, version)
+
+
+def everything(directory: Path) -> Iterator[Entry]:
+    """All entries below a directory. Links are not followed."""
+    return _walk(directory, "", None, [])
+
+
+def project(directory: Path, secrets: list[Path]) -> Iterator[Entry]:
+    """The entries of a project that are shipped. Files that are left out as secrets are added to `secrets`."""
+    return _walk(directory, "", Rules.above(directory), secrets)
+
+
+def _walk(directory: Path, prefix: str, rules: Rules | None, secrets: list[Path]) -> Iterator[Entry]:
+    rules = rules and rules.inside(directory)
+    for name in sorted(os.listdir(directory), key=os.fsencode):
+        path = directory / name
+        if rules is not None and not rules.ships(path, secrets):
+            continue
+        entry = Entry.of(path, prefix + name, path.lstat())
+        if stat.S_IFMT(entry.mode) in (stat.S_IFDIR, stat.S_IFREG, stat.S_IFLNK):
+            yield entry
+        if stat.S_ISDIR(entry.mode):
+            yield from _walk(path, f"{entry.name}/", rules, secrets)

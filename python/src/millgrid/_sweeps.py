@@ -1,0 +1,114 @@
+"""The values of `sweep` and the rows of `each`, with the checks of the command line."""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+import re
+import warnings
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from decimal import Decimal, localcontext
+from typing import Any
+
+from ._grammar import MAX_ARRAY_TASKS, placeholders, refuse
+from ._wire import jobs
+
+#: The placeholders that every task has a value for.
+BUILT_IN = ("index", "job", "attempt", "task.id")
+_NUMBER = r"-?[0-9]{1,15}(?:\.[0-9]{1,9})?(?:[eE][-+]?[0-9]{1,2})?"
+#: From a warning here to the caller of `Client.submit`.
+_CALLER = 4
+
+
+def values(name: str, given: Iterable[Any]) -> list[Any]:
+    """The values of one parameter. A string is read as `--sweep` reads it: `0..9`, `001..003`, `a,b` or a JSON list."""
+    if not isinstance(given, Iterable):
+        raise refuse("sweep", f"`{name}` needs a list of values, and has {given!r}", f"write `[{given!r}]`")
+    if not isinstance(given, str):
+        return list(given)
+    if given.startswith("["):
+        try:
+            return list(json.loads(given, parse_float=_word))
+        except ValueError as error:
+            raise refuse("sweep", f"`{given}` is not a JSON list: {error}") from None
+    if re.match(rf"{_NUMBER}\.\.", given):
+        return [_word(word) for word in _range(given)]
+    words = given.split(",")
+    if not all(words) or any(re.match(rf"{_NUMBER}\.\.", word) for word in words):
+        raise refuse("sweep", f"`{given}` has an empty value, or a range among its values", "pass a list instead")
+    return [_word(word) for word in words]
+
+
+def _word(text: str) -> int | float | str:
+    """A word becomes a number only if that is printed identically, so that values stay as they were written."""
+    if re.fullmatch(r"0|-?[1-9][0-9]{0,17}", text):
+        return int(text)
+    return float(text) if re.fullmatch(_NUMBER, text) and repr(float(text)) == text else text
+
+
+def _range(text: str) -> list[str]:
+    found = re.fullmatch(rf"({_NUMBER})\.\.({_NUMBER})(?::({_NUMBER}))?", text)
+    if found is None:
+        raise refuse("sweep", f"`{text}` is not a range", "write `0..9`, `0..100:10` or `0..1:0.1`")
+    bounds = found[1], found[2]
+    if found[3] is None and not all(re.fullmatch(r"-?[0-9]+", bound) for bound in bounds):
+        raise refuse("sweep", f"the range `{text}` needs a step", "write e.g. `0.1..0.5:0.1` or `1e-4..3e-4:1e-4`")
+    first, last, step = Decimal(found[1]), Decimal(found[2]), Decimal(found[3] or 1)
+    if step <= 0 or last < first:
+        raise refuse("sweep", f"the range `{text}` doesn't rise", "begin with the lower end, and use a positive step")
+    with localcontext() as context:
+        context.prec = 250
+        if (count := int((last - first) // step) + 1) > MAX_ARRAY_TASKS:
+            raise refuse("sweep", f"`{text}` has {count} values, and the limit is {MAX_ARRAY_TASKS}")
+        numbers = (first + step * position for position in range(count))
+        if exponent := re.search(r"[eE]([-+]?[0-9]+)", text):
+            return [f"{number.scaleb(-int(exponent[1])).normalize():f}{exponent[0]}" for number in numbers]
+        padded = any(re.fullmatch(r"0[0-9]+", bound) for bound in bounds)
+        width = max(map(len, bounds)) if padded else 0
+        return [f"{number.normalize():f}".zfill(width) for number in numbers]
+
+
+def rows(each: Any) -> Iterable[Any]:
+    """The rows of the option `each`, which may be a pandas or polars frame."""
+    if isinstance(each, str | bytes | os.PathLike):
+        hint = "pass its lines or rows, e.g. `pandas.read_csv(path, dtype=str)`"
+        raise refuse("each", f"{each!r} is one value, not a list of rows", hint)
+    if hasattr(each, "iter_rows"):
+        each = each.iter_rows(named=True)
+    elif hasattr(each, "columns") and hasattr(each, "to_dict"):
+        each = each.astype(object).where(each.notna(), None).to_dict("records")
+    return each  # type: ignore[no-any-return]
+
+
+def checked(found: Iterable[Any], sources: Collection[str]) -> Iterator[Any]:
+    """The rows, with NaN, which JSON lacks, as `None`.
+
+    Raises:
+        InvalidArgument: A row has no value for a placeholder in one of these inputs' sources.
+    """
+    used = {name: source for source in sources for name in placeholders(source) if name not in BUILT_IN}
+    for number, row in enumerate(found):
+        if isinstance(row, Mapping):
+            row = {name: None if isinstance(one, float) and math.isnan(one) else one for name, one in row.items()}
+            for name, source in used.items():
+                if row.get(name, row.get(name.removeprefix("row."), True)) in (None, ""):
+                    hint = "fill in the value, or submit such rows as a job without that input"
+                    raise refuse("inputs", f"row {number} has no `{name}`, which `{source}` needs", hint)
+        yield row
+
+
+def warn_of_mistakes(spec: jobs.JobSpec) -> None:
+    """Warns of columns that a built-in placeholder hides, and of outputs that all tasks would write to one key."""
+    for name in BUILT_IN:
+        if name in spec.array.rows.placeholders:
+            message = f"`{{{name}}}` is a built-in placeholder; write `{{row.{name}}}` for your column `{name}`"
+            warnings.warn(message, stacklevel=_CALLER)
+    if sum((one.last - one.first) // max(1, one.step) + 1 for one in spec.array.ranges) < 2:
+        return
+    for output in spec.outputs:
+        file = output.glob.rstrip("/").rpartition("/")[2]
+        varies = {*placeholders(output.prefix), *placeholders(file)} - {"job", "attempt"}
+        if not varies and not re.search(r"[*?\[]", file):
+            message = f"all tasks publish `{file}` to `{output.prefix}`, and may overwrite one another's"
+            warnings.warn(f"{message}; put `{{index}}` in the prefix", stacklevel=_CALLER)
