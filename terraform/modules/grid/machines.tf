@@ -15,7 +15,7 @@ locals {
       architecture = contains(type.supported_architectures, "arm64") ? "arm64" : "amd64"
       gpus         = sum(concat([0], [for gpu in type.gpus : gpu.count if gpu.manufacturer == "NVIDIA"]))
       # As workers write their label `gpu_model`.
-      gpu_model = one([for gpu in type.gpus : replace(lower(gpu.name), "/ server.*| /", "") if gpu.manufacturer == "NVIDIA"])
+      gpu_model = one([for gpu in type.gpus : replace(lower(gpu.name), "/server| /", "") if gpu.manufacturer == "NVIDIA"])
     }
   }
   shapes = {

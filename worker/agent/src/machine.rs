@@ -1,6 +1,8 @@
 //! The resources of this machine.
 
 pub(crate) mod disks;
+pub(crate) mod gpu_driver;
+pub(crate) mod gpus;
 pub(crate) mod pythons;
 pub(crate) mod spot;
 

@@ -25,6 +25,7 @@ mod explaining;
 mod fleets;
 mod folders;
 mod garbage;
+mod gpus;
 mod grammar;
 mod health;
 mod history;
