@@ -34,7 +34,11 @@ use proto::image::{Digest, LABEL};
 use tokio::sync::{OwnedMutexGuard, Semaphore};
 use worker_keeper::protocol;
 
-use crate::{config::Config, isolation::sandbox};
+use crate::{
+    config::Config,
+    isolation::sandbox,
+    machine::gpu_driver::{self, GpuDriver},
+};
 pub use ecr::EcrRule;
 use failure::Failure;
 use known::Known;
@@ -69,6 +73,7 @@ pub struct Images {
     plain: Option<protocol::Sandbox>,
     /// The sandbox's mount points in a root, each with whether it is a folder.
     mount_points: Vec<(PathBuf, bool)>,
+    gpu_driver: Option<GpuDriver>,
     registries: Registries,
     store: Arc<Store>,
     resolved: Known,
@@ -96,8 +101,12 @@ impl Images {
         };
         let sandbox = sandbox.inspect_err(|error| tracing::info!("jobs with an image can't run here: {error}")).ok();
         config.labels.insert(LABEL.to_owned(), if sandbox.is_some() { "on" } else { "off" }.to_owned());
+        let gpu_driver = if config.capacity.gpus > 0 { GpuDriver::find(&config.state_dir)? } else { None };
+        let mut mount_points = sandbox.as_ref().map(worker_keeper::mount_points).unwrap_or_default();
+        mount_points.extend(gpu_driver.as_ref().map(|_| (gpu_driver::TARGET.into(), true)));
         Ok(Self {
-            mount_points: sandbox.as_ref().map(worker_keeper::mount_points).unwrap_or_default(),
+            mount_points,
+            gpu_driver,
             sandbox,
             plain: plain.cloned(),
             registries: Registries::new(&config.images, config.s3_region.clone()),

@@ -17,7 +17,7 @@ use crate::{
         log_group,
     },
     files,
-    machine::{self, pythons},
+    machine::{self, gpus, pythons},
     session::{certificate::Certificate, joining},
 };
 
@@ -190,6 +190,8 @@ fn check(written: Keys) -> Result<Config, Problem> {
     }
     let file = |path: &Option<PathBuf>| path.clone().unwrap_or_default();
     let files = joining::Files { ca: file(&written.ca), cert: file(&written.cert), key: file(&written.key) };
+    // Before the GPUs are counted, since this creates their device nodes.
+    let gpu_model = if written.gpus == Some(0) { None } else { gpus::initialize() };
     Ok(Config {
         files,
         name: certified,
@@ -212,7 +214,7 @@ fn check(written: Keys) -> Result<Config, Problem> {
             gpus: written.gpus.unwrap_or_else(|| worker_keeper::count_gpus("/dev".as_ref())),
             scratch_gib,
         },
-        labels: with_known(written.labels),
+        labels: with_known(written.labels, gpu_model),
         s3_endpoint: written.s3_endpoint,
         s3_region: written.s3_region,
         s3_requester_pays: bucket_names(written.s3_requester_pays.unwrap_or_default())?,
@@ -225,10 +227,13 @@ fn check(written: Keys) -> Result<Config, Problem> {
 }
 
 /// The labels given, and those that every worker knows of itself.
-fn with_known(mut labels: BTreeMap<String, String>) -> BTreeMap<String, String> {
+fn with_known(mut labels: BTreeMap<String, String>, gpu_model: Option<String>) -> BTreeMap<String, String> {
     labels.entry("architecture".to_owned()).or_insert_with(|| std::env::consts::ARCH.to_owned());
     if let Some(versions) = std::env::var_os("PATH").as_deref().and_then(pythons::on_path) {
         labels.entry("python".to_owned()).or_insert(versions);
+    }
+    if let Some(model) = gpu_model {
+        labels.entry(gpus::MODEL_LABEL.to_owned()).or_insert(model);
     }
     labels
 }

@@ -227,6 +227,7 @@ mod tests {
             sandbox: None,
             plain: None,
             mount_points: Vec::new(),
+            gpu_driver: None,
             registries: Registries::new(&Settings::default(), None),
             store: Store::open(folder.path().join("images"), Some(1)).unwrap(),
             resolved: Known::default(),

@@ -84,6 +84,9 @@ impl Wanted {
                 if self.image.user.is_empty() { image.config.user() } else { &self.image.user },
             )?;
             process::adapt(launch, spec, &image, account.as_ref(), &self.places.directory.join(WORK), user != 0)?;
+            if let Some(driver) = self.images.gpu_driver.as_ref().filter(|_| launch.resources.gpus > 0) {
+                driver.apply(launch, &mut sandbox);
+            }
             sandbox.root = tree.to_string_lossy().into_owned();
             let room = protocol::Room { user, sandbox: Some(sandbox), alias: account.map(|account| account.alias) };
             if let Some(server) = &mut launch.fork_server {
