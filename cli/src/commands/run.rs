@@ -9,7 +9,7 @@ use crate::{
     input,
     submission::{
         build::{self, Built, Words},
-        image,
+        image, missing,
         options::Options,
         send,
     },
@@ -54,7 +54,7 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     // Staged files are in the attempt's own directory, so a task that has any starts there.
     let staged =
         !(spec.inputs.is_empty() && spec.files.is_empty() && spec.outputs.is_empty() && spec.checkpoint.is_none());
-    if context.config.dev && spec.chdir.is_empty() && !staged && spec.image.is_none() {
+    if context.config.dev && spec.chdir.is_empty() && !staged && built.sources.is_empty() && spec.image.is_none() {
         spec.chdir = current_directory()?;
     }
     mirror(built, args.request_id, !reads_stdin && !args.no_stdin, context).await
@@ -76,7 +76,7 @@ pub async fn mirror(
     built.spec.takes_input = takes_input;
     let grid = context.patient_grid()?;
     let has_image = built.spec.image.is_some();
-    let job = send::send(built, request_id, &grid).await?;
+    let job = send::send(built, request_id, &grid, context).await?;
     if has_image {
         image::note_unable_workers(job.id, &grid, context).await;
     }
@@ -100,7 +100,9 @@ pub async fn mirror(
         )),
         other => other,
     })?;
-    submit::finish(&ended, context)
+    let code = submit::finish(&ended, context)?;
+    missing::hint(&ended, &grid, context).await;
+    Ok(code)
 }
 
 /// Tasks of a grid on this machine see the caller's files.

@@ -18,7 +18,7 @@ use crate::{
     progress::Progress,
     submission::{
         build::{self, Words},
-        image, job_file,
+        image, job_file, missing,
         options::Options,
         send, stdin,
     },
@@ -35,6 +35,7 @@ const STDIN: &str = "`submit` doesn't pass stdin to the job: give it a file with
     override_usage = "millgrid submit [OPTIONS] -- COMMAND...\n       millgrid submit [OPTIONS] SCRIPT|- [ARGUMENTS]...\n       millgrid submit [OPTIONS] -f JOB.toml [--set NAME=VALUE]...",
     before_help = "Examples:
   millgrid submit -- python train.py --lr 0.1
+  millgrid submit --ship . --uv -- python train.py
   millgrid submit --cpus 4 --mem 8G --time 1h --retries 3 script.sh
   millgrid submit --array 0-999%50 -- ./sim --seed {index}
   millgrid submit --each-line urls.txt -- ./get {line}
@@ -90,7 +91,7 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
         return plan::show(vec![built], &[], &[0], &grid, context).await;
     }
     let has_image = built.spec.image.is_some();
-    let job = send::send(built, args.request_id, &grid).await?;
+    let job = send::send(built, args.request_id, &grid, context).await?;
     if has_image {
         image::note_unable_workers(job.id, &grid, context).await;
     }
@@ -124,7 +125,9 @@ async fn settle(job: &Job, waits: bool, follows: bool, context: &Context, grid: 
             never = crate::reported::tell(grid, std::slice::from_ref(&job.id), context) => match never {},
         }
     };
-    finish(&ended, context)
+    let code = finish(&ended, context)?;
+    missing::hint(&ended, grid, context).await;
+    Ok(code)
 }
 
 /// The job's number alone where programs read; for people what to do next.

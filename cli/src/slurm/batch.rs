@@ -11,7 +11,7 @@ pub use self::{
 use bytes::Bytes;
 use proto::{
     template,
-    v1::{IndexRange, Job, JobSpec, JobState, LocalFile, PlanJobsRequest},
+    v1::{IndexRange, Job, JobState, LocalFile},
 };
 
 use super::{environment, listing, wrapper};
@@ -60,9 +60,9 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     built.notes.iter().filter(|_| !quiet).for_each(|note| tell!("sbatch: {note}"));
     let grid = context.grid()?;
     if tests {
-        return test(built.spec, &grid).await;
+        return test(built, &grid, context).await;
     }
-    let job = send::send(built, None, &grid).await.map_err(|failure| match failure {
+    let job = send::send(built, None, &grid, context).await.map_err(|failure| match failure {
         Failure::Grid(client::Error::Refused(answer)) => {
             Failure::usage("", format!("Batch job submission failed: {}", answer.message)).hint(answer.hint.clone())
         }
@@ -118,9 +118,8 @@ pub async fn build(asked: Asked, script: Script, context: &Context) -> Result<Bu
 }
 
 /// `--test-only`: prints the job's estimated start.
-async fn test(spec: JobSpec, grid: &client::Grid) -> Result<u8, Failure> {
-    let answer = grid.jobs().plan(PlanJobsRequest { specs: vec![spec], edges: Vec::new() }).await?;
-    let plan = answer.plans.into_iter().next().unwrap_or_default();
+async fn test(built: Built, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {
+    let plan = send::plan(&mut [built], &[], grid, context).await?.pop().unwrap_or_default();
     if !plan.infeasible.is_empty() {
         return Err(Failure::infeasible(format!("allocation failure: {}", plan.infeasible)));
     }

@@ -1,11 +1,21 @@
 //! Joins options and script to a [`JobSpec`], with everything checked that can be known on this side.
 
-use std::{collections::BTreeMap, env, fs, path::Path, time::Duration};
+use std::{
+    collections::BTreeMap,
+    env, fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use bytes::Bytes;
-use proto::v1::{Dependency, DependencyCondition, JobSpec, LocalFile, Output, Resources, TaskArray};
+use proto::{
+    archives::PROJECT_PATH,
+    limits::ARCHIVES_OF_A_JOB,
+    v1::{Dependency, DependencyCondition, JobSpec, LocalFile, Output, Resources, TaskArray},
+};
 
 use super::{
+    archive,
     chunks::Chunks,
     needs,
     options::Options,
@@ -26,16 +36,18 @@ use crate::{
     },
 };
 
-/// Bytes of a local file, pipe or device that is uploaded with a job.
+/// Bytes of a local file, pipe or device that the coordinators keep with a job. A larger file goes to S3.
 const MAX_LOCAL_FILE_BYTES: usize = 1 << 20;
 
 /// A job to submit, what it refers to, and the dependencies whose number the grid must tell first.
 #[derive(Debug)]
 pub struct Built {
-    /// The spec, complete but for `after` on the caller's newest job.
+    /// The spec, complete but for its archives and for `after` on the caller's newest job.
     pub spec: JobSpec,
     /// Data to upload before the job is submitted.
     pub chunks: Chunks,
+    /// Directories and large files, which are not read yet.
+    pub sources: Vec<archive::Source>,
     /// Dependencies on the caller's newest job, whose number is not filled in yet.
     pub after_last: Vec<Dependency>,
     /// Rows and files that are reused from earlier jobs.
@@ -53,8 +65,10 @@ pub struct Built {
 pub struct Former {
     /// The job whose rows are reused.
     pub rows: Option<u64>,
-    /// Earlier jobs, and the paths of files that were uploaded with them.
+    /// Earlier jobs, and the paths of files and directories that were uploaded with them.
     pub files: Vec<(u64, String)>,
+    /// The job whose Python environment is reused.
+    pub environment: Option<u64>,
 }
 
 /// The positional arguments of the command line.
@@ -106,9 +120,14 @@ pub fn assemble(
     }
     let (ranges, limit) = ranges(&options)?;
     let (mut inputs, mut files, mut former) = (Vec::new(), Vec::new(), Former::default());
+    let python_environment = options.project.environment(&mut options.input)?;
+    former.environment = options.project.environment_of;
+    let project = options.project.ship.map(|local| archive::Source { local, path: PROJECT_PATH.to_owned() });
+    let mut sources = Vec::from_iter(project);
     for staged in options.input {
         match staged {
             Staged::Fetched(input) => inputs.push(input),
+            Staged::Local { file, path } if is_archive(&file) => sources.push(input_source(file, path)?),
             Staged::Local { file, path } => files.push(local_file(&file, path, &mut chunks)?),
             Staged::Former { job, path } => former.files.push((job, path)),
         }
@@ -170,12 +189,13 @@ pub fn assemble(
         inputs,
         outputs: options.output,
         files,
+        python_environment,
         after,
         hold: options.hold,
         grace: options.grace.map(proto_duration),
         ..JobSpec::default()
     };
-    check(&spec)?;
+    check(&spec, &sources)?;
     notes.extend(Overwrites::of_array(&spec));
     let mut first_rows = Vec::new();
     match &source {
@@ -192,10 +212,10 @@ pub fn assemble(
     if let Some(name) = script_name.filter(|_| spec.encoded_len() > proto::limits::SPEC_BYTES) {
         return Err(script::too_large(&name));
     }
-    Ok(Built { spec, chunks, after_last, former, placement, first_rows, notes })
+    Ok(Built { spec, chunks, sources, after_last, former, placement, first_rows, notes })
 }
 
-fn check(spec: &JobSpec) -> Result<(), Failure> {
+fn check(spec: &JobSpec, sources: &[archive::Source]) -> Result<(), Failure> {
     if !spec.chdir.is_empty() && !spec.chdir.starts_with('/') {
         return Err(Failure::usage("chdir", format!("`{}` is not absolute", spec.chdir))
             .hint("it is a directory on the worker; give its absolute path"));
@@ -214,7 +234,12 @@ fn check(spec: &JobSpec) -> Result<(), Failure> {
     }
     let mut paths: Vec<&str> = spec.inputs.iter().map(|input| input.path.as_str()).collect();
     paths.extend(spec.files.iter().map(|file| file.path.as_str()));
+    paths.extend(sources.iter().map(|source| source.path.as_str()));
     paths.sort_unstable();
+    if sources.len() > ARCHIVES_OF_A_JOB {
+        let message = format!("{} local directories and files above 1 MiB, {ARCHIVES_OF_A_JOB} at most", sources.len());
+        return Err(Failure::usage("in", message).hint("put them into one directory, and pass that"));
+    }
     if let Some(twice) = paths.windows(2).find(|pair| pair[0] == pair[1]) {
         return Err(Failure::usage("in", format!("two inputs have the destination `{}`", twice[0]))
             .hint("give each input its own destination with `SOURCE:PATH`"));
@@ -267,19 +292,29 @@ fn ranges(options: &Options) -> Result<(Option<TaskArray>, Option<u32>), Failure
     Ok((Some(TaskArray { ranges: array.ranges.clone(), rows: None }), limit))
 }
 
+/// Whether a local input goes to S3. [`local_file`] reports one that can't be read.
+fn is_archive(file: &Path) -> bool {
+    fs::metadata(file)
+        .is_ok_and(|found| found.is_dir() || (found.is_file() && found.len() > MAX_LOCAL_FILE_BYTES as u64))
+}
+
+fn input_source(local: PathBuf, path: String) -> Result<archive::Source, Failure> {
+    if path.split('/').all(|part| matches!(part, "" | ".")) {
+        return Err(Failure::usage("in", format!("`{}` would be the task's whole directory", local.display()))
+            .hint("send it with `--ship`, or give it a destination with `SOURCE:PATH`"));
+    }
+    Ok(archive::Source { local, path })
+}
+
 fn local_file(file: &Path, path: String, chunks: &mut Chunks) -> Result<LocalFile, Failure> {
     use std::os::unix::fs::PermissionsExt;
     let unreadable = |error: &std::io::Error| Failure::file("read --in", file, error).of_option("in");
     let metadata = fs::metadata(file).map_err(|error| unreadable(&error))?;
-    if metadata.is_dir() {
-        return Err(Failure::usage("in", format!("`{}` is a directory", file.display()))
-            .hint("copy it to S3 with `millgrid cp`, and stage the prefix"));
-    }
     // The size of a pipe or a device is known only by reading it.
     let content = files::read_bounded(Some(file), MAX_LOCAL_FILE_BYTES).map_err(|error| unreadable(&error))?;
     if content.len() > MAX_LOCAL_FILE_BYTES {
-        let message = format!("`{}` is larger than 1 MiB, the limit for a local input file", file.display());
-        return Err(Failure::usage("in", message).hint("copy it to S3 with `millgrid cp`, and stage it from there"));
+        let message = format!("`{}` is larger than 1 MiB, the limit for a pipe or a device", file.display());
+        return Err(Failure::usage("in", message).hint("write its content to a file, and pass that"));
     }
     let blob = Some(chunks.add_all(&content)?);
     Ok(LocalFile { path, blob, executable: metadata.permissions().mode() & 0o100 != 0 })

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::builder::FalseyValueParser;
 
-use super::{image::Image, needs::Needs, retrying::Retrying, rows::source::Sweeping};
+use super::{image::Image, needs::Needs, project::Project, retrying::Retrying, rows::source::Sweeping};
 use crate::grammar::{
     array::{self, Array},
     duration,
@@ -91,7 +91,7 @@ pub struct Options {
     /// Other things that have a task for each row.
     #[command(flatten)]
     pub sweeping: Sweeping,
-    /// Stage an input: s3://bucket/key, job:41/PATH, https://HOST/PATH#sha256=HEX or a local file up to 1 MiB; may be repeated
+    /// Stage an input: s3://bucket/key, job:41/PATH, https://HOST/PATH#sha256=HEX or a local file or directory; may be repeated
     #[arg(long = "in", env = "MILLGRID_SUBMIT_IN", hide_env = true, value_parser = staging::input, value_name = "SRC[:DST]", help_heading = "Inputs and outputs")]
     pub input: Vec<Staged>,
     /// Upload matching files when the task succeeds, GLOB=s3://bucket/prefix/; may be repeated
@@ -170,6 +170,9 @@ pub struct Options {
     /// Working directory on the worker [default: a new one for each attempt]
     #[arg(long, env = "MILLGRID_SUBMIT_CHDIR", hide_env = true, value_name = "DIR", help_heading = "Environment")]
     pub chdir: Option<String>,
+    /// The directory that goes with the job, and its Python environment.
+    #[command(flatten)]
+    pub project: Project,
     /// The image to run in.
     #[command(flatten)]
     pub image: Image,
@@ -244,6 +247,7 @@ impl Options {
             at_most_once: self.at_most_once || script.at_most_once,
             hold: self.hold || script.hold,
             chdir: self.chdir.or(script.chdir),
+            project: self.project.over(script.project),
             image: self.image.over(script.image),
         }
     }

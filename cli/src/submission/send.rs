@@ -1,16 +1,30 @@
-//! The last steps of a submit: resolving references to earlier jobs, uploading chunks, and sending the jobs.
+//! The last steps of a submit: resolving references to earlier jobs, uploading files, and sending the jobs.
 
 use std::collections::{BTreeMap, btree_map};
 
-use proto::v1::{Dependency, Job, JobSpec, SubmitJobRequest, SubmitJobsRequest, submit_jobs_request::Edge};
+use proto::v1::{
+    Dependency, Job, JobSpec, PlanJobsRequest, SubmitJobRequest, SubmitJobsRequest, plan_jobs_response::JobPlan,
+    submit_jobs_request::Edge,
+};
 
-use super::{build::Built, placeholders, upload};
+use super::{archive::Archives, build::Built, placeholders, upload};
 use crate::{context, failure::Failure, grammar::selector::JobRef};
 
 /// Submits one job.
-pub async fn send(mut built: Built, request_id: Option<String>, grid: &client::Grid) -> Result<Job, Failure> {
+pub async fn send(
+    mut built: Built,
+    request_id: Option<String>,
+    grid: &client::Grid,
+    context: &context::Context,
+) -> Result<Job, Failure> {
+    let may_repeat = request_id.is_some();
     let request_id = named(request_id)?;
-    complete(std::slice::from_mut(&mut built), grid).await?;
+    let archives = complete(std::slice::from_mut(&mut built), grid, context).await?;
+    // A repeated request is answered even if the same job would now be refused.
+    if archives.are_large() && !may_repeat {
+        grid.jobs().plan(PlanJobsRequest { specs: vec![built.spec.clone()], edges: Vec::new() }).await?;
+    }
+    archives.upload(grid, context).await?;
     upload::upload(grid, built.chunks).await?;
     Ok(grid.jobs().submit(SubmitJobRequest { request_id, spec: Some(built.spec.into()) }).await?)
 }
@@ -21,15 +35,34 @@ pub async fn send_all(
     edges: Vec<Edge>,
     request_id: Option<String>,
     grid: &client::Grid,
+    context: &context::Context,
 ) -> Result<Vec<Job>, Failure> {
     let request_id = named(request_id)?;
-    complete(&mut jobs, grid).await?;
+    complete(&mut jobs, grid, context).await?.upload(grid, context).await?;
     let mut specs = Vec::with_capacity(jobs.len());
     for Built { spec, chunks, .. } in jobs {
         upload::upload(grid, chunks).await?;
         specs.push(spec);
     }
     Ok(grid.jobs().submit_all(SubmitJobsRequest { request_id, specs, edges }).await?.jobs)
+}
+
+/// A dry run of [`send_all`], which uploads nothing. It fails where that would, but a job that fits no pool has a plan
+/// that says so.
+pub async fn plan(
+    jobs: &mut [Built],
+    edges: &[Edge],
+    grid: &client::Grid,
+    context: &context::Context,
+) -> Result<Vec<JobPlan>, Failure> {
+    let archives = complete(jobs, grid, context).await?;
+    let specs = jobs.iter().map(|built| built.spec.clone()).collect();
+    let plans = grid.jobs().plan(PlanJobsRequest { specs, edges: edges.to_vec() }).await?.plans;
+    if plans.len() != jobs.len() {
+        return Err(Failure::local("the grid sent plans of other jobs"));
+    }
+    archives.plan(grid, context).await?;
+    Ok(plans)
 }
 
 /// Resolves the Slurm options of a job that depend on the grid: partitions, nodes, `--exclusive` and `singleton`.
@@ -47,10 +80,10 @@ fn named(request_id: Option<String>) -> Result<String, Failure> {
     }
 }
 
-/// Fills in the number of the caller's newest job, and the rows and files reused from earlier jobs.
-pub async fn complete(jobs: &mut [Built], grid: &client::Grid) -> Result<(), Failure> {
+/// Fills in the number of the caller's newest job, what is reused from earlier jobs, and the hashes of archives.
+async fn complete(jobs: &mut [Built], grid: &client::Grid, context: &context::Context) -> Result<Archives, Failure> {
     let (mut last, mut specs) = (None, BTreeMap::new());
-    for built in jobs {
+    for built in jobs.iter_mut() {
         for dependency in std::mem::take(&mut built.after_last) {
             let job_id = match last {
                 Some(id) => id,
@@ -59,14 +92,14 @@ pub async fn complete(jobs: &mut [Built], grid: &client::Grid) -> Result<(), Fai
             built.spec.after.push(Dependency { job_id, ..dependency });
         }
         let former = std::mem::take(&mut built.former);
-        for job in former.rows.iter().chain(former.files.iter().map(|(job, _)| job)) {
+        for job in former.rows.iter().chain(&former.environment).chain(former.files.iter().map(|(job, _)| job)) {
             if let btree_map::Entry::Vacant(missing) = specs.entry(*job) {
                 missing.insert(context::readable_spec(grid, *job).await?);
             }
         }
         take_over(&mut built.spec, &former, &specs)?;
     }
-    Ok(())
+    Archives::pack(jobs.iter_mut().map(|built| (&mut built.spec, std::mem::take(&mut built.sources))), context)
 }
 
 /// Copies references to rows and files of earlier jobs into `spec`.
@@ -80,7 +113,17 @@ fn take_over(spec: &mut JobSpec, former: &super::build::Former, specs: &BTreeMap
         placeholders::check(spec, &names)?;
         spec.array = Some(array);
     }
+    if let Some(job) = former.environment {
+        let environment = specs.get(&job).and_then(|spec| spec.python_environment.clone());
+        spec.python_environment = Some(environment.ok_or_else(|| {
+            Failure::usage("", format!("job {job} has no Python environment")).hint("name a requirements file instead")
+        })?);
+    }
     for (job, path) in &former.files {
+        if let Some(archive) = specs.get(job).and_then(|spec| spec.archives.iter().find(|one| one.path == *path)) {
+            spec.archives.push(archive.clone());
+            continue;
+        }
         let file = specs.get(job).and_then(|spec| spec.files.iter().find(|file| file.path == *path));
         let file = file.ok_or_else(|| {
             Failure::usage("", format!("no file `{path}` was uploaded with job {job}"))

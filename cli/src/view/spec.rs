@@ -17,6 +17,9 @@ use crate::grammar::{duration, words::Word};
 pub struct Spec {
     command: Vec<String>,
     image: Option<Image>,
+    /// The project, whose path is `.`, and the local directories and large files among the inputs.
+    archives: Vec<Archive>,
+    python_environment: Option<PythonEnvironment>,
     resources: Resources,
     alternatives: Vec<Resources>,
     constraints: Vec<Constraint>,
@@ -47,6 +50,21 @@ struct Image {
     secret: Option<String>,
     user: Option<String>,
     entrypoint: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct Archive {
+    path: String,
+    /// The BLAKE3 hash; null for a caller who may not read the job.
+    hash: Option<String>,
+    size: u64,
+}
+
+#[derive(Debug, Serialize)]
+struct PythonEnvironment {
+    /// The requirements file; null: the project's `uv.lock` or `pyproject.toml`.
+    requirements: Option<String>,
+    python: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -121,6 +139,8 @@ impl From<&v1::JobSpec> for Spec {
             condition: one.condition().word(),
             exit_codes: one.exit_codes.clone(),
         };
+        let archive =
+            |one: &v1::Archive| Archive { path: one.path.clone(), hash: some(hex::encode(&one.hash)), size: one.size };
         let span = |span: &Option<prost_types::Duration>| seconds(span.as_ref()).filter(|seconds| *seconds > 0.0);
         Self {
             command: spec.command.clone(),
@@ -130,6 +150,11 @@ impl From<&v1::JobSpec> for Spec {
                 user: some(user),
                 entrypoint,
             }),
+            archives: spec.archives.iter().map(archive).collect(),
+            python_environment: spec
+                .python_environment
+                .clone()
+                .map(|one| PythonEnvironment { requirements: some(one.requirements), python: some(one.python) }),
             resources: spec.resources.unwrap_or_default().into(),
             alternatives: spec.alternatives.iter().map(|one| (*one).into()).collect(),
             constraints: spec.constraints.iter().map(constraint).collect(),
@@ -168,6 +193,12 @@ impl Spec {
             }
         };
         line("image", self.image.iter().map(|image| image.reference.clone()).collect());
+        line(
+            "ships",
+            self.archives.iter().map(|one| format!("`{}` ({} MiB)", one.path, super::mib(one.size))).collect(),
+        );
+        let source = |one: &PythonEnvironment| format!("from {}", one.requirements.as_deref().unwrap_or("the project"));
+        line("python", self.python_environment.iter().map(source).collect());
         line("licenses", self.licenses.iter().map(|(name, count)| format!("{count} x {name}")).collect());
         let (preferred, required): (Vec<_>, Vec<_>) = self.constraints.iter().partition(|one| one.preferred);
         line("where", required.into_iter().map(|one| one.words.clone()).collect());

@@ -183,7 +183,8 @@ fn a_spec_has_every_field_and_a_screen_what_was_asked_for() {
     check(
         &view,
         concat!(
-            r#"{"command":["x"],"image":null,"resources":{"cpu_milli":500,"memory_mib":2048,"gpus":0,"scratch_gib":0},"#,
+            r#"{"command":["x"],"image":null,"archives":[],"python_environment":null,"#,
+            r#""resources":{"cpu_milli":500,"memory_mib":2048,"gpus":0,"scratch_gib":0},"#,
             r#""alternatives":[{"cpu_milli":8000,"memory_mib":0,"gpus":1,"scratch_gib":0}],"#,
             r#""constraints":[{"label":"zone","values":["a","b"],"negated":true,"preferred":false},"#,
             r#"{"label":"gpu","values":[],"negated":false,"preferred":true}],"licenses":{"matlab":2},"secrets":{},"#,

@@ -45,7 +45,7 @@ pub async fn run(file: &Path, args: Args, context: &Context) -> Result<u8, Failu
     if args.plan {
         return plan::show(jobs, &edges, &positions, &grid, context).await;
     }
-    let submitted = send::send_all(jobs, edges, args.request_id.or(request_id), &grid).await?;
+    let submitted = send::send_all(jobs, edges, args.request_id.or(request_id), &grid, context).await?;
     let in_file_order = positions.iter().map(|position| submitted.get(*position).cloned());
     let submitted: Vec<Job> = in_file_order.collect::<Option<_>>().ok_or_else(|| Failure::local("jobs are missing"))?;
     if submitted.iter().any(|job| job.duplicate) {

@@ -1,6 +1,6 @@
 //! `--plan`: what would become of jobs. Nothing is stored or submitted.
 
-use proto::v1::{PlanJobsRequest, submit_jobs_request::Edge};
+use proto::v1::submit_jobs_request::Edge;
 
 use crate::{
     context::Context,
@@ -19,16 +19,11 @@ pub async fn show(
     grid: &client::Grid,
     context: &Context,
 ) -> Result<u8, Failure> {
-    send::complete(&mut jobs, grid).await?;
-    let specs = jobs.iter().map(|built| built.spec.clone()).collect();
-    let answer = grid.jobs().plan(PlanJobsRequest { specs, edges: Vec::new() }).await?;
-    if answer.plans.len() != jobs.len() {
-        return Err(Failure::local("the grid sent plans of other jobs"));
-    }
+    let answers = send::plan(&mut jobs, edges, grid, context).await?;
     let several = jobs.len() > 1;
     let mut plans = Vec::with_capacity(jobs.len());
     for position in positions {
-        let (built, plan) = (&jobs[*position], &answer.plans[*position]);
+        let (built, plan) = (&jobs[*position], &answers[*position]);
         let spec = &built.spec;
         if !plan.infeasible.is_empty() {
             let name = if several { format!("{}: ", spec.name) } else { String::new() };

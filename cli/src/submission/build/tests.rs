@@ -84,7 +84,14 @@ fn needs_retries_and_limits_become_parts_of_the_spec() {
 
 #[test]
 fn what_cannot_be_meant_is_refused_here() {
-    let table: [(&[&str], &str); 40] = [
+    let table: [(&[&str], &str); 47] = [
+        (&["--ship", "/no/such", "--", "x"], "--ship"),
+        (&["--ship", "/dev/null", "--", "x"], "not a directory"),
+        (&["--uv", "--", "x"], "no project"),
+        (&["--ship", "/", "--uv", "--", "x"], "pyproject.toml"),
+        (&["--uv", "--requirements", "/dev/null", "--", "x"], "each name an environment"),
+        (&["--requirements", "/", "--", "x"], "it is a directory"),
+        (&["--in", ".", "--", "x"], "whole directory"),
         (&[], "no command"),
         (&["--"], "no command"),
         (&["--cpus", "0", "--", "x"], "--cpus"),
@@ -134,7 +141,7 @@ fn what_cannot_be_meant_is_refused_here() {
 }
 
 #[test]
-fn a_large_local_file_is_refused() {
+fn a_large_local_file_becomes_an_archive() {
     let folder = tempfile::tempdir().unwrap();
     let (small, large) = (folder.path().join("small"), folder.path().join("large"));
     fs::write(&small, "hello").unwrap();
@@ -142,6 +149,11 @@ fn a_large_local_file_is_refused() {
     let built = try_build(&["--in", small.to_str().unwrap(), "--", "x"]).unwrap();
     let pieces = built.chunks.read().unwrap().count();
     assert_eq!((built.spec.files[0].path.as_str(), pieces), ("small", 1));
-    let failure = try_build(&["--in", large.to_str().unwrap(), "--", "x"]).unwrap_err();
+    let built = try_build(&["--in", large.to_str().unwrap(), "--", "x"]).unwrap();
+    assert_eq!(
+        (built.spec.files.len(), built.sources),
+        (0, vec![archive::Source { local: large, path: "large".into() }])
+    );
+    let failure = try_build(&["--in", "/dev/zero", "--", "x"]).unwrap_err();
     assert!(failure.to_string().contains("1 MiB"), "{failure}");
 }

@@ -2,8 +2,12 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use proto::v1::{
-    Cause, Constraint, Dependency, DependencyCondition, JobSpec, Output, Resources, RetryPolicy, RetryRule,
+use proto::{
+    archives::PROJECT_PATH,
+    v1::{
+        Cause, Constraint, Dependency, DependencyCondition, JobSpec, Output, PythonEnvironment, Resources, RetryPolicy,
+        RetryRule,
+    },
 };
 use toml_edit::{Array, InlineTable, Key, Value};
 
@@ -71,6 +75,15 @@ pub fn write(id: u64, spec: &JobSpec) -> Result<String, Failure> {
     lines.add_table("env", spec.env.iter().collect());
     lines.add_table("secrets", spec.secrets.iter().collect());
     lines.add_some("chdir", spec.chdir.as_str());
+    let of_this_job = || Value::from(InlineTable::from_iter([("file_of", id as i64)]));
+    if spec.project().is_some() {
+        lines.add("ship", of_this_job());
+    }
+    match &spec.python_environment {
+        Some(environment) if *environment == PythonEnvironment::default() => lines.add("uv", true),
+        Some(_) => lines.add("requirements", of_this_job()),
+        None => {}
+    }
     if let Some(image) = &spec.image {
         lines.add("image", image.reference.as_str());
         lines.add_some("image_secret", image.secret.as_str());
@@ -109,8 +122,9 @@ pub fn write(id: u64, spec: &JobSpec) -> Result<String, Failure> {
     lines.add_some("max_running", i64::from(spec.max_running));
     lines.add_some("max_failures", i64::from(spec.max_failures));
     let fetched = spec.inputs.iter().map(|input| (input.path.as_str(), Value::from(input.source.as_str())));
-    let local = |path| (path, Value::from(InlineTable::from_iter([("file_of", id as i64)])));
-    lines.add_table("inputs", fetched.chain(spec.files.iter().map(|file| local(file.path.as_str()))).collect());
+    let archives = spec.archives.iter().map(|archive| archive.path.as_str()).filter(|path| *path != PROJECT_PATH);
+    let local = spec.files.iter().map(|file| file.path.as_str()).chain(archives).map(|path| (path, of_this_job()));
+    lines.add_table("inputs", fetched.chain(local).collect());
     lines.add_table("outputs", grouped(spec.outputs.iter().map(|output| (output.glob.clone(), published(output)))));
     lines.add_table("after", grouped(spec.after.iter().map(|after| (after.job_id.to_string(), condition(after)))));
     lines.add_some("hold", spec.hold);

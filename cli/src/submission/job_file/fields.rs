@@ -1,7 +1,7 @@
 //! Fields of a job become the options that mean the same, by the same grammar. What is named twice counts as it was named
 //! last, so that `[defaults]` are read before a job.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use proto::v1::{Cause, Constraint, Output, Resources, RetryRule};
 use toml::de::DeValue;
@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The fields that are allowed at the top, in `[defaults]` and in a job.
-pub const SHARED: [&str; 29] = [
+pub const SHARED: [&str; 32] = [
     "queue",
     "labels",
     "priority",
@@ -46,6 +46,9 @@ pub const SHARED: [&str; 29] = [
     "reuse",
     "hold",
     "chdir",
+    "ship",
+    "uv",
+    "requirements",
     "image",
     "image_secret",
     "image_user",
@@ -109,6 +112,18 @@ pub fn set(options: &mut Options, entry: &Entry<'_>, folder: &Path) -> Result<bo
         "reuse" => options.reuse = field.flag()?,
         "hold" => options.hold = field.flag()?,
         "chdir" => options.chdir = Some(field.text()?),
+        "ship" => (options.project.ship, options.project.ship_of) = local_or_former(field, folder)?,
+        "uv" => {
+            let project = &mut options.project;
+            project.uv = field.flag()?;
+            if project.uv {
+                (project.requirements, project.environment_of) = (None, None);
+            }
+        }
+        "requirements" => {
+            (options.project.requirements, options.project.environment_of) = local_or_former(field, folder)?;
+            options.project.uv = false;
+        }
         "image" => options.image.reference = Some(field.parsed(|text| image::reference(text, folder))?),
         "image_secret" => options.image.secret = Some(field.parsed(image::secret)?),
         "image_user" => options.image.user = Some(field.parsed(image::user)?),
@@ -238,19 +253,33 @@ pub fn exit_codes(field: &Field<'_>, least: u32) -> Result<Vec<u32>, Failure> {
 fn staged(entry: &Entry<'_>, folder: &Path) -> Result<Staged, Failure> {
     let field = &entry.field;
     let path = field.vars.fill(entry.key).map_err(|problem| field.wrong(problem))?;
-    if let DeValue::Table(_) = field.value.get_ref() {
-        let entries = field.entries()?;
-        let [Entry { key: "file_of", field: job, .. }] = entries.as_slice() else {
-            return Err(field.wrong("write a source such as \"s3://bucket/key\", or `{ file_of = 42 }`"));
-        };
+    if let Some(job) = former_job(field, "a source such as \"s3://bucket/key\"")? {
         staging::check_path(&path, "the destination").map_err(|problem| field.wrong(problem))?;
-        return Ok(Staged::Former { job: job.whole(1, u64::MAX)?, path });
+        return Ok(Staged::Former { job, path });
     }
     let source = field.text()?;
     match staging::staged(&source, &path).map_err(|problem| field.wrong(problem))? {
         Staged::Local { file, path } => Ok(Staged::Local { file: folder.join(file), path }),
         other => Ok(other),
     }
+}
+
+/// A local path, or the number in `{ file_of = 42 }`.
+fn local_or_former(field: &Field<'_>, folder: &Path) -> Result<(Option<PathBuf>, Option<u64>), Failure> {
+    match former_job(field, "a local path")? {
+        Some(job) => Ok((None, Some(job))),
+        None => Ok((Some(folder.join(field.text()?)), None)),
+    }
+}
+
+/// The number in `{ file_of = 42 }`; `None` if the value is not a table. `other` describes its other form.
+fn former_job(field: &Field<'_>, other: &str) -> Result<Option<u64>, Failure> {
+    let DeValue::Table(_) = field.value.get_ref() else { return Ok(None) };
+    let entries = field.entries()?;
+    let [Entry { key: "file_of", field: job, .. }] = entries.as_slice() else {
+        return Err(field.wrong(format!("write {other}, or `{{ file_of = 42 }}`")));
+    };
+    job.whole(1, u64::MAX).map(Some)
 }
 
 /// `"*.bam" = "s3://..."`, or `{ to = "s3://...", optional = true, stream = true }`, or a list of such.

@@ -30,7 +30,7 @@ const ARRAY: [&str; 8] = ["range", "lines", "csv", "jsonl", "sweep", "zip", "max
 const MAX_NESTING: usize = 100;
 
 /// Options and their field names in a job file. An option precedes any option that is a prefix of it.
-const WORDS: [(&str, &str); 25] = [
+const WORDS: [(&str, &str); 28] = [
     ("each-line", "array.lines"),
     ("each-csv", "array.csv"),
     ("each-jsonl", "array.jsonl"),
@@ -48,6 +48,9 @@ const WORDS: [(&str, &str); 25] = [
     ("constraint", "constraints"),
     ("prefer", "prefer"),
     ("chdir", "chdir"),
+    ("ship", "ship"),
+    ("uv", "uv"),
+    ("requirements", "requirements"),
     ("image-secret", "image_secret"),
     ("image-user", "image_user"),
     ("image", "image"),

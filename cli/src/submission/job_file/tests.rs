@@ -303,6 +303,7 @@ proptest! {
         built.spec.after.sort_by_key(|one| (one.condition, one.job_id));
         // Rows and files that only the grid has are named by the job's number.
         let expected = Former {
+ environment: None,
             rows: spec.array.as_ref().is_some_and(|array| array.rows.is_some()).then_some(42),
             files: spec.files.iter().map(|file| (42, file.path.clone())).collect(),
         };
