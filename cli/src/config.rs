@@ -101,7 +101,15 @@ pub fn user_file() -> Option<PathBuf> {
 pub fn load(globals: &Globals) -> Result<Config, Failure> {
     let (files, doubt) = files(globals)?;
     let in_dev = env::var("MILLGRID_DEV").is_ok_and(|value| value == "1");
-    Ok(Config { doubt, ..resolve(globals, &files, in_dev)? })
+    let config = resolve(globals, &files, in_dev)?;
+    // The variable stays in a shell whose user has turned to another grid.
+    let dev = config.dev && (config.default_dev || config.is_inside() || config.ca.as_deref().is_some_and(is_dev_ca));
+    Ok(Config { doubt, dev, ..config })
+}
+
+/// Whether a CA certificate is `ca/ca.pem` in the state directory of a `millgrid dev`. No other grid can be reached with it.
+fn is_dev_ca(ca: &Path) -> bool {
+    ca.canonicalize().is_ok_and(|ca| ca.ancestors().nth(2).is_some_and(|state| state.join("dev.json").is_file()))
 }
 
 /// The configuration files in effect, highest precedence first.
