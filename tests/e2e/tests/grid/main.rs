@@ -3,6 +3,7 @@
 
 mod access;
 mod arrays;
+mod aws;
 mod aws_services;
 mod backups;
 mod bad_input;
