@@ -230,6 +230,10 @@ impl Specs {
         }
         let limit = |(job, limit): (&u64, &u64)| TimeLimit { job_id: *job, time_limit_ms: *limit };
         instructions.time_limits.extend(sheet.time_limits.iter().map(limit));
+        for (job, limit) in &sheet.time_limits {
+            // The worker changes its cached spec too, so a later return to the former limit must be sent again.
+            sent.sent.entry(*job).and_modify(|(_, known)| *known = *limit);
+        }
         for (key, cause) in &sheet.kills {
             instructions.kills.push(Kill { attempt: Some(*key), cause: *cause as i32 });
         }
