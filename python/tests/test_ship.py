@@ -27,7 +27,7 @@ from millgrid._wire import jobs
 KEY = "-----BEGIN OPENSSH " + "PRIVATE KEY-----\n"
 #: Files of a project, and whether each is shipped.
 TREE = {
-    ".gitignore": ("*.log\n!keep.log\n/build\ndata/\ncache/**\n!cache/index\nout/\n", True),
+    ".gitignore": ("*.log\n!keep.log\n/build\ndata/\ncache/**\n!cache/index\nout/\nuv.lock\n", True),
     ".millgridignore": ("!data/\nnotes/\n!.env.test\n", True),
     ".git/config": ("", False),
     ".env": ("A=1", False),
@@ -40,7 +40,7 @@ TREE = {
     "cache/blob": ("", False),
     "cache/index": ("", True),
     "data/table.csv": ("1", True),
-    "data/run.log": ("", False),
+    "data/run.log": ("", True),
     "data/id_ed25519": (KEY, False),
     "notes/todo.txt": ("", False),
     "out": ("a file, and the pattern names directories", True),
@@ -51,6 +51,9 @@ TREE = {
     "src/build/x": ("", True),
     "src/é t.py": ("", True),
     "tools/pyvenv.cfg": ("", False),
+    "src/uv.lock": ("", False),
+    "src/keys.py": (f"HEADER = {KEY!r}", True),
+    "uv.lock": ("", True),
     "x.tmp": ("", True),
 }
 SHIPPED = sorted(name for name, (_, shipped) in TREE.items() if shipped)

@@ -119,7 +119,8 @@ def load(
     ca_file, cert_file, key_file = (Path(path or "").absolute() for path in paths.values())
     kept = (ca_file, cert_file, key_file)
     _look_at_certificate(pem["cert"])
-    dev = dev or default_dev
+    # The variable may be left over from another grid: it counts only with the CA of a `millgrid dev`.
+    dev = (dev and (ca_file.resolve().parent.parent / "dev.json").exists()) or default_dev
     # The authority of `dev` lies in its state directory: STATE/ca/ca.pem.
     state = Path(values["ca"]).parent.parent if default_dev and "ca" in values else None
     if state is not None and _is_stopped(state):
