@@ -61,6 +61,7 @@ mod sandbox;
 mod screens;
 mod scripts;
 mod sharing;
+mod shipping;
 mod slurm;
 mod staging;
 mod stored;

@@ -3,3 +3,4 @@
 
 mod images;
 mod outages;
+mod shipping;
