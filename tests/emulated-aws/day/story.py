@@ -8,9 +8,11 @@ import time
 from pathlib import Path
 from typing import Any
 
-from account import SLOTS, Account
-from groups import Instance
-from shell import Failed, run, until
+from day.deployment import SLOTS, deploy
+from emulator import ZONES
+from emulator.account import Account
+from emulator.instances import Instance
+from emulator.shell import Failed, run, until
 
 POOL, MACHINES = "lab-cpu", 6
 # One array for each event that happens under load.
@@ -22,14 +24,16 @@ ARRAY_SECONDS = 50
 NOTICE_SECONDS = 45
 # The most that a worker may take from its launch to its session.
 BOOT_SECONDS = 10
+# Machines have every fifth call to each of these services throttled, all day.
+THROTTLED, THROTTLED_EVERY = ["autoscaling", "cloudwatch", "ec2", "elasticfilesystem", "logs", "ssm", "sts"], 5
 
 
-def play(options: argparse.Namespace, home: Path, cgroup: Path) -> int:
+def play(options: argparse.Namespace) -> int:
     """Prints each event with its time, then the figures. Returns 0 if nothing went wrong."""
-    account = Account(options, home, cgroup)
-    account.deploy()
+    account = Account(options.logs)
+    throttles = [account.faults.throttle(f"{name}:*", every=THROTTLED_EVERY, machines_only=True) for name in THROTTLED]
     day = Day(account, options.tasks // ARRAYS)
-    events = [day.bootstrap, day.growth, day.spot, day.zone, day.disk, day.upgrade, day.idle, day.restore, day.idle]
+    events = [day.bootstrap, day.growth, *(getattr(day, name) for name in options.events), day.idle]
     try:
         for event in events:
             began = time.monotonic()
@@ -37,9 +41,11 @@ def play(options: argparse.Namespace, home: Path, cgroup: Path) -> int:
             print(f"{time.monotonic() - began:5.0f} s  {event.__doc__}", flush=True)
         faults = day.faults()
     except Failed as failure:
-        print(f"error: {failure}", *account.endpoints.denied, f"the machines' logs are in {options.logs}", sep="\n")
+        print(f"error: {failure}", *account.permissions.denied, f"the machines' logs are in {options.logs}", sep="\n")
         return 1
     print(f"\n{sum(day.acknowledged.values()):7}  tasks acknowledged")
+    print(f"{sum(throttle.hits for throttle in throttles):7}  calls throttled")
+    print(f"{day.overlaps():7}  launches that failed while the previous machine held the network interface")
     print(f"{day.boot_seconds:5.1f} s  from launch to joined, of {BOOT_SECONDS} that are allowed")
     for name, found in faults.items():
         print(f"{len(found):7}  {name}", *sorted(found)[:10], sep="\n         ")
@@ -60,16 +66,19 @@ class Day:
         #: Workers that the day itself took away.
         self.struck: set[str] = set()
         self.boot_seconds = self.cpus = 0.0
+        self.bucket = ""
 
     def bootstrap(self) -> None:
-        """three coordinators boot and begin a grid by themselves"""
+        """Terraform applies; three coordinators boot and begin a grid by themselves"""
+        self.bucket = deploy(self.account)
         self._whole()
 
     def growth(self) -> None:
         """the pool grows from 0 to 6; workers come in by their IAM role"""
         for number in range(INPUTS):
-            self.account.s3.put_object(Bucket=self.account.bucket, Key=f"jobs/in/{number}", Body=f"{number * 7}")
-        run("millgrid", "pool", "create", "cpu", "--group", POOL, "--max", MACHINES, "--idle", "20s", "--backlog", "0s")
+            self.account.client("s3").put_object(Bucket=self.bucket, Key=f"jobs/in/{number}", Body=f"{number * 7}")
+        until("the grid has learned its pool", lambda: ask("pool", "ls"))
+        run("millgrid", "pool", "set", "cpu", "--max", MACHINES, "--idle", "20s", "--backlog", "0s")
         # The first job also shows that tasks can't take the machine's role.
         run("millgrid", "run", "--timeout", "4m", "--", "bash", "-c", "! timeout 5 bash -c '< /dev/tcp/169.254.169.254/80'")
         (worker,) = ask("worker", "ls")
@@ -85,27 +94,33 @@ class Day:
         for instance in self.groups.of(POOL)[:2]:
             self.struck.add(instance.id)
             instance.reclaim(NOTICE_SECONDS)
-        until("both are gone", lambda: not self.struck & set(self.groups.instances))
+        until("both are gone", lambda: not self.struck & set(self.account.instances))
 
     def zone(self) -> None:
-        """the leader's zone is cut off until its workers are given up, then comes back"""
+        """the leader's zone is cut off with its NAT gateway until the pool has grown elsewhere, then comes back"""
         self._load()
-        zone = self.groups.of(POOL)[0].zone
+        # The first zone would have the only NAT gateway, if there were only one.
+        zone = ZONES[0]
         slot = next(slot for slot in SLOTS if self._coordinator(slot).zone == zone)
         if ask("cluster", "status")["leader"] != slot:
             run("millgrid", "cluster", "transfer-leader", slot)
         with self.groups.lock:
             self.groups.closed.add(zone)
-            cut = {id for id, instance in self.groups.instances.items() if instance.zone == zone}
+            self.account.network.down.add(zone)
+            cut = {id for id, instance in self.account.instances.items() if instance.zone == zone}
             for id in cut:
-                self.groups.instances[id].machine.connect(False)
+                self.account.instances[id].machine.connect(False)
         self.struck |= cut
         self._submit(1)
+        before = set(self.account.instances)
         until("its workers are given up", lambda: not cut & self._workers())
+        self._submit(self.array_size // 4)
+        until("a new worker joins in another zone", lambda: self._workers() - before)
         with self.groups.lock:
-            for id in cut & set(self.groups.instances):
-                self.groups.instances[id].machine.connect(True)
+            for id in cut & set(self.account.instances):
+                self.account.instances[id].machine.connect(True)
             self.groups.closed.clear()
+            self.account.network.down.clear()
         self._whole()
 
     def disk(self) -> None:
@@ -122,12 +137,14 @@ class Day:
         disks = self._whole()
         for slot in SLOTS:
             old = self._coordinator(slot).id
-            terminate = self.account.auto_scaling.terminate_instance_in_auto_scaling_group
+            terminate = self.account.client("autoscaling").terminate_instance_in_auto_scaling_group
             terminate(InstanceId=old, ShouldDecrementDesiredCapacity=False)
-            until("the hook lets the machine go", lambda: old not in self.groups.instances)
+            until("the hook lets the machine go", lambda: old not in self.account.instances)
             self._submit(1)
             if self._whole() != disks:
                 raise Failed(f"the new machine of {slot} didn't take the slot's volume")
+        if self.overlaps() < len(SLOTS):
+            raise Failed("the launches didn't overlap the terminations")
 
     def idle(self) -> None:
         """the work ends, and the pool returns to 0"""
@@ -144,7 +161,7 @@ class Day:
         machine.run("systemctl stop millgrid-coordinator")
         machine.run(f"setpriv --reuid millgrid --regid millgrid --clear-groups {restore}")
         machine.run("systemctl start millgrid-coordinator")
-        until("three coordinators are ready", lambda: self.account.balancer.healthy() == len(SLOTS))
+        until("three coordinators are ready", lambda: self._healthy() == len(SLOTS))
         run("millgrid", "cluster", "accept")
         self._whole()
         output = f"job:{min(self.acknowledged)}.3/3:earlier"
@@ -162,7 +179,7 @@ class Day:
             for task in tasks:
                 ended = [one for one in task["attempt_list"][:-1] if one["worker"] not in self.struck]
                 killed |= {f"{job}.{task['index']} on {one['worker']}: {one['cause']}" for one in ended}
-        ec2, coordinators = self.account.ec2, {self._coordinator(slot).id for slot in SLOTS}
+        ec2, coordinators = self.account.client("ec2"), {self._coordinator(slot).id for slot in SLOTS}
         running = ec2.describe_instances(Filters=[{"Name": "instance-state-name", "Values": ["running"]}])
         instances = {one["InstanceId"] for each in running["Reservations"] for one in each["Instances"]}
         volumes = ec2.describe_volumes()["Volumes"]
@@ -172,12 +189,22 @@ class Day:
             "running tasks killed by scale-in, or by the loss of a coordinator": killed,
             "instances left over": instances - coordinators,
             "volumes left over": {one["VolumeId"] for one in volumes if not one["Attachments"]},
-            "calls that the plan's IAM policies deny": self.account.endpoints.denied,
+            "calls that the IAM policies deny": self.account.permissions.denied,
+            "calls without a route, outside the lost zone": {
+                call for call in self.account.network.stranded if ZONES[0] not in call
+            },
         }
+
+    def overlaps(self) -> int:
+        return sum("in use" in (one["StatusMessage"] or "") for one in self.groups.activities)
+
+    def _healthy(self) -> int:
+        balancer = self.account.network.balancers.get("lab-grid")
+        return balancer.healthy() if balancer else 0
 
     def _submit(self, count: int) -> None:
         Path("rows").write_text("".join(f"{index % INPUTS}\n" for index in range(count)))
-        jobs, seconds = f"s3://{self.account.bucket}/jobs", ARRAY_SECONDS * MACHINES * 2 / self.array_size
+        jobs, seconds = f"s3://{self.bucket}/jobs", ARRAY_SECONDS * MACHINES * 2 / self.array_size
         data = ["--in", f"{jobs}/in/{{line}}:number", "--out", f"{{index}}={jobs}/out/{{job}}/"]
         script = f"sleep {seconds:.2f}; echo $(($(cat number) + {{index}})) > {{index}}"
         job = ask("submit", "--each-line", "rows", "--cpus", self.cpus, *data, "--", "sh", "-c", script)
@@ -185,15 +212,15 @@ class Day:
 
     def _load(self) -> None:
         self._submit(self.array_size)
-        until("the pool is full", lambda: len(self._workers() & set(self.groups.instances)) >= MACHINES)
+        until("the pool is full", lambda: len(self._workers() & set(self.account.instances)) >= MACHINES)
 
     def _workers(self) -> set[str]:
         return {worker["name"] for worker in ask("worker", "ls")}
 
     def _output(self, job: int, index: int) -> int | None:
-        s3 = self.account.s3
+        s3 = self.account.client("s3")
         try:
-            return int(s3.get_object(Bucket=self.account.bucket, Key=f"jobs/out/{job}/{index}")["Body"].read())
+            return int(s3.get_object(Bucket=self.bucket, Key=f"jobs/out/{job}/{index}")["Body"].read())
         except s3.exceptions.NoSuchKey:
             return None
 
@@ -206,8 +233,8 @@ class Day:
             for slot in slots:
                 self.groups.power_off(self._coordinator(slot))
                 tagged = [{"Name": "tag:millgrid:slot", "Values": [f"lab/{slot}"]}]
-                (volume,) = self.account.ec2.describe_volumes(Filters=tagged)["Volumes"]
-                self.account.ec2.delete_volume(VolumeId=volume["VolumeId"])
+                (volume,) = self.account.client("ec2").describe_volumes(Filters=tagged)["Volumes"]
+                self.account.client("ec2").delete_volume(VolumeId=volume["VolumeId"])
 
     def _whole(self, without: object = None) -> set[object]:
         """Waits for three healthy voters with one digest, and returns the ids of their disks."""
@@ -215,7 +242,7 @@ class Day:
         def disks() -> set[object]:
             members = ask("cluster", "status")["members"]
             voters = [one for one in members if one["state"] == "voter" and one["digest"] and one["id"] != without]
-            well = len(voters) == self.account.balancer.healthy() == len(SLOTS)
+            well = len(voters) == self._healthy() == len(SLOTS)
             return {one["id"] for one in voters} if well and len({one["digest"] for one in voters}) == 1 else set()
 
         return until("three coordinators vote, agree and are healthy", disks)

@@ -21,4 +21,6 @@ Values = dict[str, Any]
 
 # Moto's own catalog of images takes seconds to load.
 os.environ["MOTO_AMIS_PATH"] = str(HERE / "images.json")
+# Otherwise gRPC complains about each subprocess.
+os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
 os.environ["MOTO_IAM_LOAD_MANAGED_POLICIES"] = "true"

@@ -36,6 +36,7 @@ class Cloud:
         #: By botocore's name. A method with the name of a call answers it, or returns `None` to leave it to moto.
         self.services: dict[str, object] = {
             "autoscaling": AutoScaling(self),
+            "cloudwatch": self.quotas,
             "ec2": self.ec2,
             "service-quotas": self.quotas,
             "ssm": self.ssm,

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import re
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-from . import OPERATOR, URL
+from . import OPERATOR, URL, schema_cache
 from .isolation import is_isolated
 
 #: The provider's switch for replaying its own tests. It removes the fixed delays of its waiters, which add up to
@@ -53,6 +54,8 @@ def running(variables: dict[str, str]) -> Iterator[dict[str, str]]:
     with subprocess.Popen([real, "-debug"], env=environment, text=True, **pipes) as process:
         try:
             found = next(filter(None, (re.search(r"(TF_REATTACH_PROVIDERS)='(.*)'", line) for line in process.stdout)))
-            yield {**variables, found[1]: found[2]}
+            (details,) = (providers := json.loads(found[2])).values()
+            with schema_cache.serving(details["Addr"]["String"]) as details["Addr"]["String"]:
+                yield {**variables, found[1]: json.dumps(providers)}
         finally:
             process.kill()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-import re
+from datetime import datetime, timezone
 from typing import TYPE_CHECKING
 
 from . import Values
@@ -25,8 +25,13 @@ QUOTAS = {
     "L-F678F1CE": ("vpc", "VPCs per Region", 5),
     "L-FE5A380F": ("vpc", "NAT gateways per Availability Zone", 5),
 }
-#: The codes for On-Demand and for Spot, by instance family.
-FAMILIES = {"g|vt": ("L-DB2E81BA", "L-3819A6DF"), "p": ("L-417A185B", "L-7212CCBC"), "": ("L-1216C47A", "L-34B43A08")}
+#: The codes of the vCPU quotas for On-Demand and for Spot, by class of instance types.
+FAMILIES = {"Standard": ("L-1216C47A", "L-34B43A08"), "G": ("L-DB2E81BA", "L-3819A6DF"), "P": ("L-417A185B", "L-7212CCBC")}
+CLASSES = {
+    code: f"{family}/{market}"
+    for family, codes in FAMILIES.items()
+    for code, market in zip(codes, ["OnDemand", "Spot"], strict=True)
+}
 
 
 class Quotas:
@@ -37,12 +42,11 @@ class Quotas:
 
     def set_vcpus(self, count: int) -> None:
         """Sets the quotas of standard instances. A new account has 5."""
-        self.values |= dict.fromkeys(FAMILIES[""], count)
+        self.values |= dict.fromkeys(FAMILIES["Standard"], count)
 
     def admit(self, instance_type: str, is_spot: bool) -> None:
         code = quota_code(instance_type, is_spot)
-        running = [one.type for one in self._cloud.instances.values() if quota_code(one.type, one.is_spot) == code]
-        if sum(map(self._vcpus, [*running, instance_type])) <= self.values[code]:
+        if self._used(code) + self._vcpus(instance_type) <= self.values[code]:
             return
         if is_spot:
             raise ApiError("MaxSpotInstanceCountExceeded", "Max spot instance count exceeded.")
@@ -56,9 +60,26 @@ class Quotas:
         code = call.params["QuotaCode"]
         if code not in QUOTAS or QUOTAS[code][0] != call.params["ServiceCode"]:
             raise ApiError("NoSuchResourceException", "The request failed because the specified quota does not exist.")
-        return {"Quota": {**call.params, "QuotaName": QUOTAS[code][1], "Value": float(self.values[code])}}
+        quota = {**call.params, "QuotaName": QUOTAS[code][1], "Value": float(self.values[code])}
+        if code in CLASSES:
+            dimensions = {"Service": "EC2", "Type": "Resource", "Resource": "vCPU", "Class": CLASSES[code]}
+            quota["UsageMetric"] = {"MetricNamespace": "AWS/Usage", "MetricName": "ResourceCount"}
+            quota["UsageMetric"] |= {"MetricDimensions": dimensions, "MetricStatisticRecommendation": "Maximum"}
+        return {"Quota": quota}
 
     GetAWSDefaultServiceQuota = GetServiceQuota
+
+    def GetMetricStatistics(self, call: Call) -> Values | None:
+        """CloudWatch's call, for the usage of a quota."""
+        if call.params["Namespace"] != "AWS/Usage":
+            return None
+        named = {one["Value"] for one in call.params["Dimensions"]}
+        used = sum(self._used(code) for code, name in CLASSES.items() if name in named)
+        return {"Datapoints": [{"Timestamp": datetime.now(timezone.utc), "Maximum": float(used)}] if used else []}
+
+    def _used(self, code: str) -> int:
+        running = list(self._cloud.instances.values())
+        return sum(self._vcpus(one.type) for one in running if quota_code(one.type, one.is_spot) == code)
 
     def _describe_vcpus(self, instance_type: str) -> int:
         (found,) = self._cloud.backend.client("ec2").describe_instance_types(InstanceTypes=[instance_type])[
@@ -68,4 +89,4 @@ class Quotas:
 
 
 def quota_code(instance_type: str, is_spot: bool) -> str:
-    return next(codes[is_spot] for family, codes in FAMILIES.items() if re.match(family, instance_type))
+    return FAMILIES.get(instance_type[0].upper(), FAMILIES["Standard"])[is_spot]

@@ -27,7 +27,7 @@ def run(*words: object) -> str:
     return ended.stdout
 
 
-def until(what: str, condition: Callable[[], T], seconds: float = 240) -> T:
+def until(what: str, condition: Callable[[], T], seconds: float = 240, pause: float = 1) -> T:
     """The first true value of `condition`. A command that fails meanwhile counts as false."""
     deadline, last = time.monotonic() + seconds, ""
     while time.monotonic() < deadline:
@@ -36,7 +36,7 @@ def until(what: str, condition: Callable[[], T], seconds: float = 240) -> T:
                 return value
         except Failed as failure:
             last = f"; last of all {failure}"
-        time.sleep(1)
+        time.sleep(pause)
     raise Failed(f"not within {seconds} s: {what}{last}")
 
 

@@ -9,6 +9,8 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 
+from emulator.hardware import add_stand_ins
+
 UNSHARE = ["unshare", "--mount", "--pid", "--net", "--ipc", "--uts", "--kill-child"]
 # The server gets its connection as from inetd, so it needs no network. No mount of the testing machine stays in sight.
 ENTER = """
@@ -36,7 +38,7 @@ KEY = "etc/ssh/user_key"
 def running(builder: Path, root: Path) -> Iterator[int]:
     """Copies the root that `builder.sh` made to `root`, and yields the port of its SSH server on the loopback address."""
     subprocess.run(["cp", "--archive", "--reflink=auto", builder, root], check=True)
-    subprocess.run(["install", Path(__file__).with_name("dnf.sh"), root / "usr/bin/dnf"], check=True)
+    add_stand_ins(root)
     keygen = ["/usr/bin/ssh-keygen", "-q", "-t", "rsa", "-b", "2048", "-m", "PEM", "-N", "", "-f", KEY]
     subprocess.run(["chroot", root, *keygen], check=True)
     (root / "etc/ssh/sshd_config").write_text(SSHD)

@@ -1,0 +1,60 @@
+"""Runs a command in namespaces in which machines can boot. Its processes, mounts and addresses end with it."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import tempfile
+import time
+from pathlib import Path
+
+from . import provider
+
+TOOLS = ["ip", "losetup", "pgrep", "strip", "terraform", "unshare"]
+#: Names the container's cgroup, inside it.
+CGROUP = "MILLGRID_EMULATOR_CGROUP"
+#: The variables that pass into the container. Neither the caller's AWS account nor the caller's grid may be meant.
+KEPT = ("PATH", "PYTHON", "LD_LIBRARY_PATH")
+KEPT += tuple(f"MILLGRID_{name}" for name in ["BUILDER", "CLIENT_PYTHON", "PACKER", "PROGRAMS", "TERRAFORM_MIRROR"])
+
+
+def is_inside() -> bool:
+    return CGROUP in os.environ
+
+
+def cgroup() -> Path:
+    return Path(os.environ[CGROUP])
+
+
+def missing() -> list[str]:
+    """What this machine lacks for booting emulated ones."""
+    needs = {tool: shutil.which(tool) for tool in TOOLS}
+    needs |= {"root and loop devices": os.access("/dev/loop-control", os.W_OK) and os.geteuid() == 0}
+    needs |= {"cgroup version 2": _cgroups(), "Terraform's AWS provider": provider.program()}
+    needs |= {"a Debian root": os.environ.get("MILLGRID_BUILDER"), "the programs": os.environ.get("MILLGRID_PROGRAMS")}
+    return [name for name, found in needs.items() if not found]
+
+
+def call(command: list[str]) -> int:
+    """Returns the command's exit code. It has an empty home directory, and no route to any network."""
+    group = _cgroups()[0] / f"millgrid-emulator-{os.getpid()}"
+    group.mkdir()
+    with tempfile.TemporaryDirectory(prefix="millgrid-emulator-") as home:
+        environment = {name: value for name, value in os.environ.items() if name.startswith(KEPT)}
+        unshare = ["unshare", "--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
+        # The shell is process 1, and reaps orphans.
+        init = ["bash", "-c", '"$@"; exit $?', "init"]
+        try:
+            return subprocess.call([*unshare, *init, *command], env={**environment, "HOME": home, CGROUP: str(group)})
+        finally:
+            (group / "cgroup.kill").write_text("1")
+            while "populated 1" in (group / "cgroup.events").read_text():
+                time.sleep(0.05)
+            for folder, _, _ in os.walk(group, topdown=False):
+                os.rmdir(folder)
+
+
+def _cgroups() -> list[Path]:
+    mounts = [line.split() for line in Path("/proc/mounts").read_text().splitlines()]
+    return [Path(mount[1]) for mount in mounts if mount[2] == "cgroup2"]

@@ -1,0 +1,65 @@
+"""The user of `millgrid aws`: an installed package, an administrator's credentials, and no checkout."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import time
+from pathlib import Path
+from typing import Any
+
+from emulator import REPOSITORY, inventory
+from emulator.account import Account
+from emulator.shell import run, until
+from terminal import Terminal
+
+
+
+class Laptop:
+    def __init__(self, account: Account) -> None:
+        self.account, self.state = account, account.home / ".local/state/millgrid/aws/lab"
+        account.share_provider()
+        self.terminal = Terminal(account.home, dict(os.environ), "aws.md")
+        for name in ["terraform", "packer"]:
+            run("mount", "-t", "tmpfs", "tmpfs", REPOSITORY / name)
+        self.before = inventory.take(account)
+
+    def millgrid(self, *words: object, code: int = 0) -> str:
+        """Returns what the command printed on both streams."""
+        return self.finish(self.start(*words), code)
+
+    def ask(self, *words: object) -> Any:
+        return json.loads(run("millgrid", "-o", "json", *words))
+
+    def start(self, *words: object) -> subprocess.Popen[bytes]:
+        print(time.strftime("%H:%M:%S"), "$ millgrid", *words, flush=True)
+        with open(self._log, "wb") as log:
+            return subprocess.Popen(["millgrid", *map(str, words)], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+    def output(self) -> str:
+        """What the last command has printed so far."""
+        return self._log.read_text()
+
+    def wait_for(self, process: subprocess.Popen[bytes], what: str, condition: Any) -> None:
+        """Waits for a condition that must come while a command runs."""
+        until(what, lambda: condition() or process.poll() is not None, 900, pause=0.05)
+        assert process.poll() is None, self.output()
+
+    def finish(self, process: subprocess.Popen[bytes], code: int = 0) -> str:
+        process.wait(1500)
+        print(self.output(), flush=True)
+        assert process.returncode == code
+        return self.output()
+
+    def left(self) -> set[tuple[str, str]]:
+        return inventory.take(self.account) - self.before
+
+    def assert_nothing_is_left(self) -> None:
+        assert not self.left()
+        assert not self.state.exists()
+        assert not self.account.permissions.denied
+
+    @property
+    def _log(self) -> Path:
+        return self.account.logs / "laptop.log"

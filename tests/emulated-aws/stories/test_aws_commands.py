@@ -1,0 +1,151 @@
+"""`millgrid aws`, from an empty account to a job and back. Machines boot the stock image."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+from pathlib import Path
+
+import pytest
+from emulator import REGION
+from emulator.network import LAPTOP
+from emulator.shell import run, until
+
+UP = ["aws", "up", "lab", "--region", REGION, "--yes"]
+DOWN = ["aws", "down", "lab", "--yes"]
+ONE_WORKER = ["--pool", "cpu=m7i.xlarge:0..1"]
+FUNCTION = """
+import millgrid
+
+with millgrid.Executor() as pool:
+    print(*pool.map(lambda number: number * number, range(4)))
+"""
+
+
+def count(account, action):
+    return sum(call.action == action for call in account.calls)
+
+
+def test_three_commands_run_a_job_through_the_tunnel_and_leave_nothing(account, laptop):
+    laptop.terminal.follow("aws up lab --region", answer="y")
+    assert laptop.terminal.follow("run -- echo hello").strip() == "hello"
+    assert "c3" in laptop.terminal.follow("aws status")
+
+    assert {call.params["DocumentName"] for call in account.calls if call.action == "ssm:StartSession"} == {"lab-tunnel"}
+    assert set(account.network.balancers) == {"lab-grid"}
+    assert not account.network.stranded, "a machine was launched before its route"
+    for file in laptop.state.rglob("*"):
+        if file.is_file() and b"PRIVATE KEY-----\n" in file.read_bytes().replace(b"\\n", b"\n"):
+            assert "terraform" not in file.parts and file.stat().st_mode & 0o077 == 0, file
+    assert laptop.state.stat().st_mode & 0o077 == 0
+
+    laptop.terminal.follow("aws down lab", answer="lab")
+    laptop.assert_nothing_is_left()
+
+
+@pytest.mark.soak
+def test_a_public_grid_runs_functions_and_is_upgraded_under_load(account, laptop):
+    if "MILLGRID_CLIENT_PYTHON" not in os.environ:
+        pytest.fail("set MILLGRID_CLIENT_PYTHON to a Python that has the package, in the machines' version")
+    laptop.millgrid(*UP, "--allow", f"{LAPTOP}/32", "--pool", "cpu=m7i.xlarge:0..2")
+    assert run(os.environ["MILLGRID_CLIENT_PYTHON"], "-c", FUNCTION).split() == ["0", "1", "4", "9"]
+    assert count(account, "ssm:StartSession") == 0 and account.network.balancers["lab-public"].healthy()
+    assert "already runs" in laptop.terminal.follow("aws upgrade lab", answer="y")
+
+    # The next release differs by a byte that nothing reads.
+    release = Path(shutil.copytree(account.programs, account.home / "next"))
+    with open(release / "millgrid-worker", "ab") as program:
+        program.write(b"\0")
+    old, disks = set(account.instances), {one["id"] for one in laptop.ask("cluster", "status")["members"]}
+    upgrade, jobs = laptop.start("aws", "upgrade", "lab", "--programs", release, "--yes"), []
+    while upgrade.poll() is None:
+        jobs.append(laptop.ask("submit", "--array", "0-1", "--cpus", "0.5", "--", "sleep", "3")["id"])
+        run("millgrid", "wait", jobs[-1])
+    laptop.finish(upgrade)
+    until("every old machine is gone", lambda: not old & set(account.instances))
+    assert {one["id"] for one in laptop.ask("cluster", "status")["members"]} == disks
+    assert not [one for one in account.groups.activities if one["StatusCode"] == "Failed"]
+    tasks = [task for job in jobs for task in laptop.ask("show", job, "--tasks", "--attempts")["task_list"]]
+    assert {(task["state"], len(task["attempt_list"])) for task in tasks} == {("succeeded", 1)}
+    print(len(tasks), "tasks ran during the upgrade")
+    size = run("millgrid", "run", "--", "stat", "--format=%s", "/usr/local/bin/millgrid-worker")
+    assert int(size) == (release / "millgrid-worker").stat().st_size
+
+    laptop.terminal.follow("aws export")
+    run("terraform", "-chdir=lab-terraform", "fmt", "-check")
+    laptop.millgrid(*DOWN)
+    laptop.assert_nothing_is_left()
+
+
+@pytest.mark.soak
+def test_a_quota_of_five_vcpus_is_refused_beforehand(account, laptop):
+    account.quotas.set_vcpus(5)
+    refusal = laptop.millgrid(*UP, code=6)
+    assert "L-1216C47A" in refusal and "6 vCPUs" in refusal
+    assert not laptop.left()
+
+
+@pytest.mark.soak
+def test_up_says_why_a_launch_fails_and_machines_outlast_an_outage_of_ssm(account, laptop):
+    # Without the right to read quotas, only the launch can tell.
+    account.quotas.set_vcpus(5)
+    account.faults.fail("servicequotas:*", "AccessDeniedException", 400)
+    outage = account.faults.fail("ssm:*", machines_only=True)
+    up = laptop.start(*UP, *ONE_WORKER)
+    laptop.wait_for(up, "the failed launch is reported", lambda: "vCPU limit of 5" in laptop.output())
+    account.quotas.set_vcpus(32)
+
+    def failed(instance):
+        log = next(account.logs.glob(f"*{instance.id}.log")).read_text()
+        return log.count("/lab/c") >= 2
+
+    def all_failed():
+        return sum(map(failed, list(account.instances.values()))) == 3
+
+    laptop.wait_for(up, "each coordinator has failed twice to read its keys", all_failed)
+    machines = set(account.instances)
+    account.faults.clear()
+    laptop.finish(up)
+    assert outage.hits and set(account.instances) == machines
+    assert "hello" in laptop.millgrid("run", "--", "echo", "hello")
+    assert not account.permissions.denied
+
+
+@pytest.mark.soak
+def test_up_resumes_after_it_was_killed_with_terraform(account, laptop):
+    # The provider has to die with Terraform.
+    shared = (account.home / "tools/terraform").rename(account.home / "shared-terraform")
+    up = laptop.start(*UP, *ONE_WORKER)
+    laptop.wait_for(up, "a NAT gateway is created", lambda: count(account, "ec2:CreateNatGateway"))
+    (terraform,) = run("pgrep", "--parent", up.pid).split()
+    os.killpg(int(terraform), signal.SIGKILL)
+    up.kill()
+    laptop.finish(up, -signal.SIGKILL)
+    shared.rename(account.home / "tools/terraform")
+
+    laptop.millgrid(*UP)
+    assert "hello" in laptop.millgrid("run", "--", "echo", "hello")
+    kinds = [kind for kind, _ in laptop.left()]
+    assert [kinds.count(kind) for kind in ["VPC", "NAT gateway", "address", "key"]] == [1, 3, 3, 1]
+    laptop.millgrid(*DOWN)
+    laptop.assert_nothing_is_left()
+
+
+@pytest.mark.soak
+def test_kept_data_comes_back_in_an_account_with_its_own_ebs_key(account, laptop):
+    key = account.client("kms").create_key()["KeyMetadata"]
+    account.client("ec2").modify_ebs_default_kms_key_id(KmsKeyId=key["Arn"])
+    laptop.before.add(("key", key["KeyId"]))
+    assert key["Arn"] in laptop.millgrid(*UP, *ONE_WORKER)
+    (bucket,) = [name for kind, name in laptop.left() if kind == "bucket"]
+    output = f"s3://{bucket}/jobs/kept/"
+    job = laptop.ask("submit", "--wait", "--out", f"note={output}", "--", "sh", "-c", "echo before | tee note")["id"]
+
+    laptop.millgrid(*DOWN, "--keep-data")
+    assert {kind for kind, _ in laptop.left()} == {"bucket", "key", "parameter", "volume"}
+    laptop.millgrid(*UP)
+    assert "before" in laptop.millgrid("logs", job)
+    assert "before" in laptop.millgrid("run", "--in", f"{output}note:note", "--", "cat", "note")
+    laptop.millgrid(*DOWN)
+    laptop.assert_nothing_is_left()
