@@ -87,6 +87,7 @@ nav:
       - deploy/authentication.md
       - deploy/authorization.md
       - deploy/sandbox.md
+      - deploy/network.md
   - Operate:
       - operate/queues.md
       - operate/autoscaling.md
@@ -115,6 +116,7 @@ nav:
       - design/scheduling.md
       - design/overload.md
       - design/sessions.md
+      - design/external-services.md
       - design/task-supervision.md
       - design/isolation.md
       - design/fork-servers.md
