@@ -59,6 +59,7 @@ nav:
       - guide/retries.md
       - guide/code.md
       - guide/data.md
+      - Buckets and S3 errors: guide/buckets.md
       - guide/checkpoints.md
       - guide/images.md
       - guide/secrets.md
