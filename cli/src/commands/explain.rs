@@ -9,6 +9,7 @@ use crate::{
     failure::Failure,
     globals::Format,
     grammar::selector::Selector,
+    submission::missing,
     view::explanation::Explanation,
 };
 
@@ -40,6 +41,9 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
         explanation.log_tail = log::tail(&answer, &grid).await;
         if context.output.format() != Format::Json {
             context.output.one(&explanation, &explanation.id(), || explanation.screen())?;
+        }
+        if !answer.attempts.is_empty() {
+            missing::hint(&context::job(&grid, job_id).await?, &grid, context).await;
         }
         all.push(explanation);
     }
