@@ -6,7 +6,6 @@
 
 #![allow(clippy::unwrap_used)]
 
-mod auto_scaling;
 mod cluster;
 mod command_line;
 mod disk;
@@ -25,7 +24,6 @@ mod programs;
 mod transcript;
 mod wait;
 
-pub use auto_scaling::{AutoScaling, Change};
 pub use cluster::{Cluster, Hosting};
 pub use command_line::{COORDINATORS, CommandLine};
 pub use document::{check_fields, text, whole};

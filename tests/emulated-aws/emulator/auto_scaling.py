@@ -137,7 +137,11 @@ class AutoScaling:
         return {}
 
     def CompleteLifecycleAction(self, call: Call) -> Values:
-        self._groups.proceed(self._held(call))
+        instance = self._held(call)
+        if instance.state == HELD:
+            self._groups.proceed(instance)
+        else:
+            instance.state = "InService"
         return {}
 
     def DescribeLifecycleHooks(self, call: Call) -> Values:
@@ -218,7 +222,11 @@ class AutoScaling:
 
     def _held(self, call: Call) -> Instance:
         instance = self._cloud.instances.get(call.params["InstanceId"])
-        if not instance or instance.state != HELD or call.params["LifecycleHookName"] not in self._group(call).hooks:
+        if (
+            not instance
+            or not instance.state.endswith(":Wait")
+            or call.params["LifecycleHookName"] not in self._group(call).hooks
+        ):
             message = f"No active Lifecycle Action found with instance ID {call.params['InstanceId']}"
             raise ApiError("ValidationError", message)
         return instance

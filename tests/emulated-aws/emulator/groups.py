@@ -77,7 +77,7 @@ class Groups:
                     self.power_off(instance)
             for group in self.by_name.values():
                 # A terminating instance doesn't count, so its replacement is launched while it still runs.
-                serving = [one for one in self.of(group.name) if one.state == "InService"]
+                serving = [one for one in self.of(group.name) if one.state in ("Pending:Wait", "InService")]
                 for instance in [one for one in serving if not one.is_protected][
                     : max(0, len(serving) - group.desired)
                 ]:

@@ -23,7 +23,6 @@ mod examples;
 mod exec;
 mod exit_codes;
 mod explaining;
-mod fleets;
 mod folders;
 mod garbage;
 mod gpus;

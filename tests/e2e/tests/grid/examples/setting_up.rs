@@ -2,11 +2,11 @@
 
 use std::fs::File;
 
-use e2e::{AutoScaling, Cluster, CommandLine, Grid, Hosting, Options, Running, text, until};
+use e2e::{Cluster, CommandLine, Grid, Hosting, Options, Running, text, until};
 use rustix::process::Signal;
 
 use super::Needs;
-use crate::{SOON, fleets};
+use crate::SOON;
 
 #[test]
 fn the_examples_of_dev_run() {
@@ -49,12 +49,20 @@ fn the_examples_of_bootstrap_make_a_grid() {
 #[test]
 fn the_examples_with_groups_launch_instances() {
     for example in Needs::AutoScaling.examples() {
-        let groups: Vec<&str> = example.split("--group ").skip(1).filter_map(|rest| rest.split(' ').next()).collect();
         let grid = Grid::start(Options { workers: 0, cpus: 1, ..Options::default() });
-        let service = AutoScaling::start(&groups);
-        fleets::follow(&grid, &service);
+        // `tests/emulated-aws` runs the real fleet command.
+        let orders = grid.file("orders");
+        let fleet = format!("fleet_command = 'echo $MILLGRID_MACHINE_GROUP >> {}'", orders.display());
+        grid.reconfigure(|config| {
+            let lines =
+                config.lines().map(|line| if line.starts_with("fleet_command") { fleet.as_str() } else { line });
+            lines.collect::<Vec<_>>().join("\n")
+        });
         grid.shell(&example).ok();
         grid.submit(&["--", "true"]);
-        until("an instance is launched", SOON * 2, || !service.changes().is_empty());
+        until("a machine of a group is ordered", SOON * 2, || {
+            let names_group = |(group, _): (&str, &str)| example.contains(&format!("--group {group}"));
+            grid.lines("orders").iter().any(|line| line.split_once(" start ").is_some_and(names_group))
+        });
     }
 }
