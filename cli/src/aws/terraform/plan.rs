@@ -9,7 +9,7 @@ use super::log::short_address;
 use crate::failure::Failure;
 
 /// The resources whose deletion loses data.
-const DATA: [&str; 3] = ["aws_s3_bucket", "aws_kms_key", "aws_efs_file_system"];
+const DATA: [&str; 4] = ["aws_s3_bucket", "aws_kms_key", "aws_efs_file_system", "aws_ebs_volume"];
 
 /// What an apply would do.
 pub struct Plan {
