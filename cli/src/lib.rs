@@ -38,6 +38,7 @@ mod progress;
 mod reported;
 mod review;
 mod s3;
+mod sheet;
 mod signals;
 mod slurm;
 mod submission;
@@ -47,6 +48,7 @@ mod targets;
 mod terminal;
 #[cfg(test)]
 mod tests;
+mod text;
 mod tunnel;
 mod user_state;
 mod view;

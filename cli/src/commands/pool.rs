@@ -3,6 +3,7 @@
 mod chart;
 mod past;
 mod simulate;
+mod trace_file;
 
 use std::time::Duration;
 

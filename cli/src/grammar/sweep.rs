@@ -1,13 +1,14 @@
 //! `NAME=VALUES` of a sweep: `0..9`, `0..1:0.1`, `a,b,c`, or a JSON list.
 
-use serde_json::Value;
+mod range;
 
+use serde_json::{Value, value::RawValue};
+
+use self::range::Range;
 use super::Malformed;
 
-/// Digits behind the point of a range.
-const MAX_DECIMALS: usize = 9;
 /// The names of the built-in placeholders, which a sweep can't use.
-const TAKEN: [&str; 3] = ["index", "job", "attempt"];
+const TAKEN: [&str; 4] = ["index", "job", "attempt", proto::task_id::PLACEHOLDER];
 
 /// A parameter of a sweep, and its values.
 #[derive(Debug, Clone, PartialEq)]
@@ -21,19 +22,10 @@ pub struct Axis {
 /// The values of a name. Those of a range are made when they are asked for: it may have a hundred million.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Values {
-    /// An explicit list.
-    List(Vec<Value>),
-    /// `first`, `first + step`, ..., in units of the last decimal.
-    Range {
-        /// The first value.
-        first: i64,
-        /// The increment, above zero.
-        step: i64,
-        /// The number of values; at least one.
-        count: u64,
-        /// Digits behind the point.
-        decimals: usize,
-    },
+    /// An explicit list, each value as JSON.
+    List(Vec<String>),
+    /// A range of numbers.
+    Range(Range),
 }
 
 impl Values {
@@ -41,15 +33,15 @@ impl Values {
     pub fn count(&self) -> u64 {
         match self {
             Self::List(values) => values.len() as u64,
-            Self::Range { count, .. } => *count,
+            Self::Range(range) => range.count,
         }
     }
 
     /// The value at a position, as JSON.
     pub fn json(&self, position: u64) -> String {
         match self {
-            Self::List(values) => values[position as usize].to_string(),
-            Self::Range { first, step, decimals, .. } => decimal(first + step * position as i64, *decimals),
+            Self::List(values) => values[position as usize].clone(),
+            Self::Range(range) => range.json(position),
         }
     }
 }
@@ -78,29 +70,27 @@ pub fn check_name(name: &str) -> Result<(), Malformed> {
 /// Parses the text after `NAME=`.
 pub fn values_of(text: &str) -> Result<Values, Malformed> {
     if text.starts_with('[') {
-        let list: Value = text
-            .parse()
+        let list: Vec<&RawValue> = serde_json::from_str(text)
             .map_err(|error| Malformed::new(format!("not a JSON list such as `[0.1, \"auto\"]`: {error}")))?;
-        let Value::Array(list) = list else { return Err(Malformed::new("not a JSON list")) };
-        return listed(list);
+        return listed(list.into_iter().map(|value| client::row::compact(value.get())).collect());
     }
-    if let Some(range) = range(text) {
-        return range;
+    if let Some(range) = Range::parse(text) {
+        return range.map(Values::Range);
     }
     let values = text.split(',').map(|word| {
         if word.is_empty() {
             return Err(Malformed::new("a value is empty; an empty string is written `[\"\"]`, as a JSON list"));
         }
-        if range(word).is_some() {
+        if Range::parse(word).is_some() {
             return Err(Malformed::new(format!("`{word}` is a range; give it alone, or list its values")));
         }
-        Ok(word_value(word))
+        Ok(word_value(word).to_string())
     });
-    values.collect::<Result<Vec<Value>, Malformed>>().and_then(listed)
+    values.collect::<Result<Vec<String>, Malformed>>().and_then(listed)
 }
 
-/// Values that were written as a list, each with its type.
-pub fn listed(values: Vec<Value>) -> Result<Values, Malformed> {
+/// Values that were written as a list, each as JSON.
+pub fn listed(values: Vec<String>) -> Result<Values, Malformed> {
     if values.is_empty() {
         return Err(Malformed::new("there is no value; give at least one"));
     }
@@ -111,55 +101,6 @@ pub fn listed(values: Vec<Value>) -> Result<Values, Malformed> {
 fn word_value(word: &str) -> Value {
     let number = word.parse::<Value>().ok().filter(|value| value.is_number() && format!("{value}") == word);
     number.unwrap_or_else(|| Value::String(word.to_owned()))
-}
-
-/// Parses a range; `None` if the text doesn't look like one.
-fn range(text: &str) -> Option<Result<Values, Malformed>> {
-    let (first, rest) = text.split_once("..")?;
-    let first = number(first)?;
-    let (last, step) = rest.split_once(':').map_or((rest, "1"), |(last, step)| (last, step));
-    let malformed = || Malformed::new(format!("`{text}` is not a range; write `0..9`, `0..100:10` or `0..1:0.1`"));
-    let (Some(last), Some(step)) = (number(last), number(step)) else { return Some(Err(malformed())) };
-    let decimals = [first, last, step].iter().map(|(_, decimals)| *decimals).max().unwrap_or_default();
-    let scaled = |(digits, own): (i64, usize)| digits.checked_mul(10i64.pow((decimals - own) as u32));
-    let (Some(first), Some(last), Some(step)) = (scaled(first), scaled(last), scaled(step)) else {
-        return Some(Err(Malformed::new(format!("`{text}` has too many digits"))));
-    };
-    if step <= 0 {
-        return Some(Err(malformed()));
-    }
-    if last < first {
-        let message = format!("the range `{text}` runs backwards; begin with the lower end");
-        return Some(Err(Malformed::new(message)));
-    }
-    let count = last.abs_diff(first) / step as u64 + 1;
-    Some(Ok(Values::Range { first, step, count, decimals }))
-}
-
-/// Digits without their point, and how many of them stood behind it.
-fn number(text: &str) -> Option<(i64, usize)> {
-    let digits = text.strip_prefix('-').unwrap_or(text);
-    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-    let plain = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
-    let malformed = whole.is_empty()
-        || digits.ends_with('.')
-        || !plain(whole)
-        || !plain(fraction)
-        || whole.len() > 15
-        || fraction.len() > MAX_DECIMALS;
-    let value = (!malformed).then(|| format!("{whole}{fraction}").parse::<i64>().ok()).flatten()?;
-    Some((if text.starts_with('-') { -value } else { value }, fraction.len()))
-}
-
-/// Formats a fixed-point number without trailing zeros.
-fn decimal(value: i64, decimals: usize) -> String {
-    if decimals == 0 {
-        return value.to_string();
-    }
-    let digits = format!("{:0width$}", value.unsigned_abs(), width = decimals + 1);
-    let (whole, fraction) = digits.split_at(digits.len() - decimals);
-    let text = format!("{}{whole}.{fraction}", if value < 0 { "-" } else { "" });
-    text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
 #[cfg(test)]
@@ -175,6 +116,15 @@ mod tests {
             ("x=-1..1", Some("-1 0 1")),
             ("x=0..1:0.25", Some("0 0.25 0.5 0.75 1")),
             ("x=-0.1..0.1:0.1", Some("-0.1 0 0.1")),
+            ("x=008..011", Some(r#""008" "009" "010" "011""#)),
+            ("x=08..100:46", Some(r#""008" "054" "100""#)),
+            ("x=1e-4..3e-4:1e-4", Some("1e-4 2e-4 3e-4")),
+            ("x=5e-4..1.5e-3:2.5e-4", Some("5e-4 7.5e-4 10e-4 12.5e-4 15e-4")),
+            ("x=0..2e3:1e3", Some("0 1e3 2e3")),
+            ("x=[3.10, 1e-4, 123456789012345678901234]", Some("3.10 1e-4 123456789012345678901234")),
+            ("x=1e-4..3e-4", None),
+            ("x=0.1..0.5", None),
+            ("x=1e-40..1e40:1", None),
             ("x=7", Some("7")),
             ("x=0.1,0.10,1e-3,auto,007", Some(r#"0.1 "0.10" "1e-3" "auto" "007""#)),
             ("x=a=b", Some(r#""a=b""#)),

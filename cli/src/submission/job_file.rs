@@ -27,7 +27,7 @@ use super::{
     chunks::Chunks,
     options::Options,
 };
-use crate::{failure::Failure, files, grammar::Malformed};
+use crate::{failure::Failure, grammar::Malformed};
 
 /// The JSON Schema of job files.
 pub const JSON_SCHEMA: &str = include_str!("job_file/schema.json");
@@ -72,18 +72,16 @@ pub struct Flow {
 
 /// Reads a file, `-` being stdin. `above` are options of the command line, `queue` is the configuration's.
 pub fn read(path: &Path, set: &[(String, String)], above: &Options, queue: Option<&str>) -> Result<Flow, Failure> {
-    let file = (path != Path::new("-")).then_some(path);
-    let name = file.map_or("stdin".to_owned(), |file| file.display().to_string());
+    let name = crate::text::name(path);
     let text =
-        files::read_bounded(file, MAX_BYTES).map_err(|error| Failure::file("read the job file", path, &error))?;
+        crate::text::read_bounded(path, MAX_BYTES).map_err(|error| Failure::file("read the job file", path, &error))?;
     if text.len() > MAX_BYTES {
         return Err(Failure::usage("", format!("{name}: more than 64 MiB")).hint("split it into several files"));
     }
     let text = String::from_utf8(text)
         .map_err(|_| Failure::usage("", format!("{name}: it is not UTF-8 text")).hint("save it as UTF-8"))?;
-    let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
     let folder = path.parent().unwrap_or(Path::new(""));
-    of_text(Document { name: &name, text }, folder, set, above, queue)
+    of_text(Document { name: &name, text: &text }, folder, set, above, queue)
 }
 
 fn of_text(
@@ -110,6 +108,7 @@ fn of_text(
         let built = build::assemble(above.over(job.options), job.script, job.command, queue);
         let mut built =
             built.map_err(|failure| failure.in_file(|option| place.of(document, option), job::in_its_words))?;
+        built.notes.extend(vars.hidden_columns(&built));
         bytes += built.spec.encoded_len();
         if bytes > MAX_SUBMIT_BYTES {
             let most = MAX_SUBMIT_BYTES >> 20;

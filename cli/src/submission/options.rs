@@ -229,7 +229,7 @@ impl Options {
             priority: self.priority.or(script.priority),
             array: if sweeps { self.array } else { script.array },
             each_line: if sweeps { self.each_line } else { script.each_line },
-            sweeping: if sweeps { self.sweeping } else { script.sweeping },
+            sweeping: if sweeps { self.sweeping } else { script.sweeping.with_form_of(&self.sweeping) },
             input: if self.input.is_empty() { script.input } else { self.input },
             output: if self.output.is_empty() { script.output } else { self.output },
             out_optional: if self.out_optional.is_empty() { script.out_optional } else { self.out_optional },

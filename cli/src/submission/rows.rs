@@ -10,22 +10,24 @@ pub mod source;
 
 use std::{
     collections::BTreeSet,
-    fs::File,
-    io::{self, BufRead, Read},
+    io::{BufRead, BufReader, Read},
     path::Path,
 };
 
+use client::row::Row;
 use proto::{
     ranges::MAX_ARRAY_TASKS,
+    template,
     v1::{Blob, IndexRange, JobSpec, Rows, TaskArray},
 };
 
 use self::source::Source;
 use super::{
     chunks::{CHUNK_BYTES, Chunks},
+    overwrites::Overwrites,
     placeholders,
 };
-use crate::failure::Failure;
+use crate::{failure::Failure, sheet::Origin, text};
 
 /// Chunks of one job: 1 GiB.
 const MAX_CHUNKS: usize = proto::limits::BLOBS_OF_A_JOB;
@@ -45,27 +47,41 @@ pub struct Table {
 
 /// Reads all rows. Each row must have a value for every placeholder of `spec` that is not built in.
 pub fn read(source: &Source, spec: &JobSpec, chunks: &mut Chunks) -> Result<Table, Failure> {
-    let mut writer = Writer::new(source.option(), chunks);
-    let (names, notes) = match source {
-        Source::Lines(file) => lines::read(&mut Input::open("each-line", file)?, spec, &mut writer)?,
-        Source::Csv(file) => csv::read(Input::open("each-csv", file)?, spec, &mut writer)?,
-        Source::Jsonl(file) => jsonl::read(&mut Input::open("each-jsonl", file)?, spec, &mut writer)?,
+    let option = source.option();
+    let mut writer = Writer::new(option, spec, chunks);
+    let Found { columns, mut notes } = match source {
+        Source::Lines(file) => lines::read(&mut Input::open(option, file)?, spec, &mut writer)?,
+        Source::Csv(file, form) => {
+            let (origin, content) = open(option, file)?;
+            csv::read(origin, content, *form, spec, &mut writer)?
+        }
+        Source::Jsonl(file) => jsonl::read(&mut Input::open(option, file)?, spec, &mut writer)?,
         Source::Sweep { axes, zip } => crossed::read(axes, *zip, spec, &mut writer)?,
         Source::Former(_) => return Ok(Table::default()),
     };
+    notes.extend(remark(spec, &columns));
+    notes.extend(writer.overwrites.warning());
     // A table may have thousands of columns, and a job has room for few names.
     let used: BTreeSet<&str> = placeholders::used(spec).collect();
-    let names = names.into_iter().filter(|name| used.contains(name.as_str())).collect();
+    let names = names_of(&columns).into_iter().filter(|name| used.contains(name.as_str())).collect();
     Ok(Table { notes, ..writer.end(names)? })
 }
 
-/// The result of a row reader: the placeholders that the rows define, and notes for the submitter.
-type Found = (Vec<String>, Vec<String>);
+/// The result of a row reader.
+#[derive(Default)]
+struct Found {
+    /// The names of the rows' values.
+    columns: Vec<String>,
+    /// Notes for the submitter.
+    notes: Vec<String>,
+}
 
 /// Joins rows to chunks.
 struct Writer<'a> {
     /// The option's name, for messages.
     option: &'static str,
+    /// The sources of the job's inputs that depend on the row.
+    sources: Vec<&'a str>,
     chunks: &'a mut Chunks,
     chunk: Vec<u8>,
     rows: u32,
@@ -73,19 +89,40 @@ struct Writer<'a> {
     blob: Blob,
     rows_in_chunk: Vec<u32>,
     first: Vec<String>,
+    overwrites: Overwrites,
 }
 
 impl<'a> Writer<'a> {
-    fn new(option: &'static str, chunks: &'a mut Chunks) -> Self {
+    fn new(option: &'static str, spec: &'a JobSpec, chunks: &'a mut Chunks) -> Self {
+        let has_column =
+            |source: &&str| template::placeholders(source).iter().any(|name| !placeholders::ALWAYS.contains(name));
+        let sources = spec.inputs.iter().map(|input| input.source.as_str()).filter(has_column).collect();
         let chunk = Vec::with_capacity(CHUNK_BYTES);
         let (blob, rows_in_chunk, first) = (Blob::default(), Vec::new(), Vec::new());
-        Self { option, chunks, chunk, rows: 0, total: 0, blob, rows_in_chunk, first }
+        Self {
+            option,
+            sources,
+            chunks,
+            chunk,
+            rows: 0,
+            total: 0,
+            blob,
+            rows_in_chunk,
+            first,
+            overwrites: Overwrites::new(spec),
+        }
     }
 
     /// Adds a row, which is JSON without a newline. `place` names it in a message.
     fn add(&mut self, row: &str, place: impl FnOnce() -> String) -> Result<(), Failure> {
         if row.len() >= CHUNK_BYTES {
             return Err(too_long(self.option, &place()));
+        }
+        if !self.sources.is_empty()
+            && let Err(problem) = check_sources(&self.sources, row)
+        {
+            return Err(Failure::usage(self.option, format!("{}: {problem}", place()))
+                .hint("fill in the value, or submit such rows as a job of their own, without this input"));
         }
         if self.chunk.len() + row.len() + 1 > CHUNK_BYTES {
             self.flush()?;
@@ -95,6 +132,7 @@ impl<'a> Writer<'a> {
         }
         self.chunk.extend_from_slice(row.as_bytes());
         self.chunk.push(b'\n');
+        self.overwrites.add(self.total, row);
         self.rows += 1;
         self.total += 1;
         if self.total > MAX_ARRAY_TASKS {
@@ -127,37 +165,49 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// A file of the submitter's, or stdin.
+/// Refuses a row that leaves the source of an input empty, or cuts it down to a prefix with everything below it.
+fn check_sources(sources: &[&str], row: &str) -> Result<(), String> {
+    let row = Row::parse(row).unwrap_or_default();
+    for source in sources {
+        let mut empty = None;
+        let filled = template::fill(source, |name| {
+            let value = row.get(name).filter(|_| !placeholders::ALWAYS.contains(&name))?;
+            if value.is_empty() {
+                empty = Some(name.to_owned());
+            }
+            Some(value.to_owned())
+        });
+        if let Some(name) = empty.filter(|_| filled.is_empty() || (filled.ends_with('/') && !source.ends_with('/'))) {
+            return Err(format!("`{{{name}}}` is empty, so the input `{source}` names no file"));
+        }
+    }
+    Ok(())
+}
+
+/// Opens a file of the submitter's, or stdin.
+fn open(option: &'static str, file: &Path) -> Result<(Origin, Box<dyn Read>), Failure> {
+    if file.is_dir() {
+        return Err(Failure::usage(option, format!("`{}` is a directory", file.display()))
+            .hint("name a file; for a task per file in it: `ls DIR | millgrid submit --each-line - ...`"));
+    }
+    let origin = Origin { option, name: text::name(file) };
+    let content = text::open(file).map_err(|error| origin.unreadable(&error))?;
+    Ok((origin, content))
+}
+
+/// A file that is read line by line.
 struct Input {
-    option: &'static str,
-    name: String,
-    content: Box<dyn BufRead>,
+    origin: Origin,
+    content: BufReader<Box<dyn Read>>,
     /// The number of the last line that was read, from 1.
     line: u64,
 }
 
 impl Input {
     fn open(option: &'static str, file: &Path) -> Result<Self, Failure> {
-        let unreadable = |error: &io::Error| Failure::file(&format!("read --{option}"), file, error).of_option(option);
-        let (name, content): (String, Box<dyn Read>) = if file == Path::new("-") {
-            ("stdin".to_owned(), Box::new(io::stdin()))
-        } else {
-            let content = File::open(file).map_err(|error| unreadable(&error))?;
-            if content.metadata().is_ok_and(|metadata| metadata.is_dir()) {
-                return Err(Failure::usage(option, format!("`{}` is a directory", file.display()))
-                    .hint("name a file; for a task per file in it: `ls DIR | millgrid submit --each-line - ...`"));
-            }
-            (file.display().to_string(), Box::new(content))
-        };
-        let mut content = io::BufReader::with_capacity(CHUNK_BYTES, content);
-        let begin = content.fill_buf().map_err(|error| unreadable(&error))?;
-        if begin.starts_with(b"\xff\xfe") || begin.starts_with(b"\xfe\xff") {
-            return Err(not_utf8(option, &name, "it is UTF-16 text"));
-        }
-        // A UTF-8 byte order mark is no part of the first row.
-        let mark = if begin.starts_with(b"\xef\xbb\xbf") { 3 } else { 0 };
-        content.consume(mark);
-        Ok(Self { option, name, content: Box::new(content), line: 0 })
+        let (origin, content) = open(option, file)?;
+        let content = text::decode(content).map_err(|error| origin.unreadable(&error))?;
+        Ok(Self { origin, content: BufReader::with_capacity(CHUNK_BYTES, content), line: 0 })
     }
 
     /// The next line without its end; `None` behind the last.
@@ -165,31 +215,27 @@ impl Input {
         buffer.clear();
         self.line += 1;
         let mut bounded = self.content.by_ref().take(CHUNK_BYTES as u64 + 2);
-        let length = bounded.read_until(b'\n', buffer).map_err(|error| self.unreadable(&error))?;
+        let length = bounded.read_until(b'\n', buffer).map_err(|error| self.origin.unreadable(&error))?;
         if length == 0 {
             return Ok(None);
         }
         let buffer: &'b [u8] = buffer;
         let line = buffer.strip_suffix(b"\n").map_or(buffer, |line| line.strip_suffix(b"\r").unwrap_or(line));
         if line.len() > CHUNK_BYTES {
-            return Err(too_long(self.option, &self.place()));
+            return Err(too_long(self.origin.option, &self.place()));
         }
         match std::str::from_utf8(line) {
             Ok(line) => Ok(Some(line)),
             Err(error) => {
                 let column = String::from_utf8_lossy(&line[..error.valid_up_to()]).chars().count() + 1;
-                Err(not_utf8(self.option, &format!("{}:{column}", self.place()), "it is not UTF-8 text"))
+                Err(self.origin.not_utf8(&format!("{}:{column}", self.line)))
             }
         }
     }
 
     /// `FILE:LINE`.
     fn place(&self) -> String {
-        format!("{}:{}", self.name, self.line)
-    }
-
-    fn unreadable(&self, error: &io::Error) -> Failure {
-        Failure::file(&format!("read --{}", self.option), Path::new(&self.name), error).of_option(self.option)
+        format!("{}:{}", self.origin.name, self.line)
     }
 }
 
@@ -198,32 +244,33 @@ fn too_long(option: &str, place: &str) -> Failure {
         .hint("stage large inputs with `--in`, and give their names")
 }
 
-fn not_utf8(option: &str, place: &str, what: &str) -> Failure {
-    Failure::usage(option, format!("{place}: {what}"))
-        .hint("save it as UTF-8: in Excel as `CSV UTF-8`, elsewhere with `iconv -f latin1 -t utf8 OLD > NEW`")
+/// The placeholders of columns. A column whose name is not valid in braces has none.
+fn names_of(columns: &[String]) -> Vec<String> {
+    let can_stand = |name: &String| template::placeholders(&format!("{{{name}}}")) == [name.as_str()];
+    columns.iter().flat_map(|column| [format!("row.{column}"), column.clone()]).filter(can_stand).collect()
 }
 
-/// The placeholder names of a column; none if its name is not valid in braces.
-fn names_of(column: &str) -> Vec<String> {
-    let can_stand = |name: &String| proto::template::placeholders(&format!("{{{name}}}")) == [name.as_str()];
-    [format!("row.{column}"), column.to_owned()].into_iter().filter(can_stand).collect()
-}
-
-/// Warns of columns that the job names in braces, but whose names are not valid placeholders.
-fn remark<'c>(spec: &JobSpec, columns: impl Iterator<Item = &'c str>) -> Vec<String> {
-    let unusable = columns.filter(|column| !column.is_empty() && names_of(column).is_empty());
-    let meant = unusable.filter(|column| {
-        let forms = [format!("{{{column}}}"), format!("{{row.{column}}}")];
-        placeholders::texts(spec).any(|(_, text)| forms.iter().any(|form| text.contains(form.as_str())))
-    });
-    meant
-        .map(|column| {
+/// Warns of columns that the job names in braces, where those braces mean something else.
+fn remark(spec: &JobSpec, columns: &[String]) -> Vec<String> {
+    let is_written = |form: String| placeholders::texts(spec).any(|(_, text)| text.contains(&form));
+    let is_used = |name: &str| placeholders::used(spec).any(|used| used == name);
+    let note = |column: &String| {
+        if placeholders::ALWAYS.contains(&column.as_str()) {
+            return (is_used(column) && !is_used(&format!("row.{column}"))).then(|| {
+                format!(
+                    "`{{{column}}}` is the built-in placeholder; write `{{row.{column}}}` for the column of this name"
+                )
+            });
+        }
+        let is_unusable = !column.is_empty() && names_of(std::slice::from_ref(column)).is_empty();
+        (is_unusable && (is_written(format!("{{{column}}}")) || is_written(format!("{{row.{column}}}")))).then(|| {
             format!(
                 "`{{{column}}}` stays as it is written: names in braces have English letters, digits, `_` and `.`; rename \
                  the column, or read it from MILLGRID_ENTRY"
             )
         })
-        .collect()
+    };
+    columns.iter().filter_map(note).collect()
 }
 
 #[cfg(test)]

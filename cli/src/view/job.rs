@@ -41,6 +41,8 @@ pub struct Job {
     pub cost: Option<f64>,
     /// Null unless tasks got the outputs of an earlier job.
     reused: Option<Reused>,
+    /// Null unless its tasks overwrote each other's outputs.
+    overwritten: Option<Overwritten>,
     /// The spec; null in lists.
     spec: Option<Spec>,
     /// The task that submitted the job; null in lists, and if no task did.
@@ -55,6 +57,13 @@ struct Reused {
     tasks: u64,
     /// The newest of the earlier jobs.
     job_id: u64,
+}
+
+#[derive(Debug, Serialize)]
+struct Overwritten {
+    outputs: u64,
+    /// Two tasks that published the same key.
+    indexes: Vec<u64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -100,6 +109,8 @@ impl From<&v1::Job> for Job {
             end_time: moment(job.end_time),
             cost: job.cost_nanos.map(|nanos| nanos as f64 / 1e9),
             reused: (job.reused_tasks > 0).then_some(Reused { tasks: job.reused_tasks, job_id: job.reused_job_id }),
+            overwritten: (job.overwritten_outputs > 0)
+                .then(|| Overwritten { outputs: job.overwritten_outputs, indexes: job.overwriting_indexes.clone() }),
             spec: job.spec.as_deref().map(Spec::from),
             parent: job.parent.map(|v1::ParentTask { job_id, index, attempt }| Parent { job_id, index, attempt }),
             task_list: None,
@@ -177,6 +188,9 @@ pub fn facts(job: &v1::Job) -> Vec<(&'static str, String)> {
     line("tasks", format!("{}: {}", view.task_count, some.join(", ")));
     if let Some(reused) = reused(job) {
         line("reused", reused);
+    }
+    if let Some(overwritten) = super::overwrites::describe(job) {
+        line("warning", overwritten);
     }
     if let Some(progress) = &view.progress {
         line("progress", progress.words());

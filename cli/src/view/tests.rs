@@ -24,7 +24,7 @@ fn a_job_has_every_field() {
         r#"{"schema":"millgrid/v1","id":42,"name":"fit","state":"queued","held":false,"queue":"default","owner":"ada","#,
         r#""labels":{"team":"ml"},"priority":-3,"task_count":2,"tasks":{"waiting":0,"queued":2,"leased":0,"running":0,"#,
         r#""succeeded":0,"failed":0,"cancelled":0,"skipped":0},"progress":null,"exit_code":null,"cause":null,"#,
-        r#""create_time":"2026-11-18T11:06:40Z","start_time":null,"end_time":null,"cost":null,"reused":null,"spec":null,"parent":null}"#
+        r#""create_time":"2026-11-18T11:06:40Z","start_time":null,"end_time":null,"cost":null,"reused":null,"overwritten":null,"spec":null,"parent":null}"#
     );
     check(&job::Job::from(&message), expected);
     message.set_state(JobState::Failed);
@@ -34,7 +34,7 @@ fn a_job_has_every_field() {
     view.task_list = Some(Vec::new());
     let text = serde_json::to_string(&view).unwrap();
     assert!(text.ends_with(
-        r#""exit_code":3,"cause":"exit_code","create_time":"2026-11-18T11:06:40Z","start_time":null,"end_time":"2026-11-18T11:06:40Z","cost":null,"reused":null,"spec":null,"parent":null,"task_list":[]}"#
+        r#""exit_code":3,"cause":"exit_code","create_time":"2026-11-18T11:06:40Z","start_time":null,"end_time":"2026-11-18T11:06:40Z","cost":null,"reused":null,"overwritten":null,"spec":null,"parent":null,"task_list":[]}"#
     ), "{text}");
 }
 

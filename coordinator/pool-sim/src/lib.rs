@@ -19,5 +19,5 @@ mod world;
 pub use outcome::{Moment, Outcome};
 pub use storm::{Storm, storm};
 pub use terms::{Policy, Terms};
-pub use trace::{Job, Malformed, Trace};
+pub use trace::{COLUMNS, Job, MOST_JOBS, Malformed, Trace};
 pub use world::{Stuck, play};

@@ -5,6 +5,8 @@ mod table;
 
 use proto::v1::Capacity;
 
+pub use self::table::COLUMNS;
+
 /// The most jobs of one trace.
 pub const MOST_JOBS: usize = 1_000_000;
 /// The most tasks of one trace: each is played.
@@ -54,6 +56,9 @@ pub enum Malformed {
     /// The trace has no jobs.
     #[error("the trace has no jobs")]
     Empty,
+    /// The trace's submits are too far apart.
+    #[error("the first and the last submit are more than ten years apart; times are in seconds")]
+    TooWide,
 }
 
 impl Malformed {
@@ -75,13 +80,22 @@ impl Trace {
             job.run_ms = job.run_ms.max(SHORTEST_MS);
         }
         jobs.sort_by_key(|job| job.submit_ms);
+        if jobs.last().is_some_and(|job| job.submit_ms as f64 > LONGEST_SECONDS * 1e3) {
+            return Err(Malformed::TooWide);
+        }
         Ok(Self { jobs })
     }
 
     /// Reads `submit_seconds,tasks,cpus,memory_mib,seconds[,queue]`, or the Standard Workload Format, whichever it is.
     pub fn read(text: &[u8]) -> Result<Self, Malformed> {
-        let is_log = matches!(text.trim_ascii_start().first(), Some(b';' | b'-' | b'0'..=b'9'));
-        Self::new(if is_log { swf::read(text)? } else { table::read(text)? })
+        Self::new(if Self::is_workload_log(text) { swf::read(text)? } else { table::read(text)? })
+    }
+
+    /// Whether a text is in the Standard Workload Format: its first line that is no comment has only numbers.
+    pub fn is_workload_log(text: &[u8]) -> bool {
+        let mut lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
+        let is_numeric = |byte: &u8| byte.is_ascii_digit() || byte.is_ascii_whitespace() || b".-+eE".contains(byte);
+        lines.find(|line| !line.is_empty() && !line.starts_with(b";")).is_some_and(|line| line.iter().all(is_numeric))
     }
 
     /// The jobs, in the order in which they are submitted.
@@ -113,6 +127,14 @@ impl Job {
     pub fn fits(&self, machine: &Capacity) -> bool {
         self.cpu_milli <= machine.cpu_milli && self.memory_mib <= machine.memory_mib
     }
+}
+
+/// Milliseconds of a submit's time, which counts from any moment, such as the Unix epoch.
+fn moment_ms(line: u64, field: &str, seconds: f64) -> Result<u64, Malformed> {
+    if !(0.0..=1e10).contains(&seconds) {
+        return Err(Malformed::line(line, format!("{field}: {seconds} isn't a time in seconds")));
+    }
+    Ok((seconds * 1e3).round() as u64)
 }
 
 /// Milliseconds of a number of seconds that was read.

@@ -142,7 +142,12 @@ fn packer(surroundings: &Surroundings, home: &Path) -> Vec<(&'static str, PathBu
     let builder = made(surroundings, &home.join("tools"), &unpacking("packer debootstrap"), &[]).and_then(|tools| {
         variables.push(("MILLGRID_PACKER", tools.join("usr/bin/packer")));
         let debian = made(surroundings, &workspace.target.join("xtask/debian-root"), DEBIAN_ROOT, &[&tools])?;
-        made(surroundings, &home.join("builder"), BUILDER, &[&workspace.root.join("tests/emulated-aws/emulator/builder.sh"), &debian])
+        made(
+            surroundings,
+            &home.join("builder"),
+            BUILDER,
+            &[&workspace.root.join("tests/emulated-aws/emulator/builder.sh"), &debian],
+        )
     });
     match builder {
         Ok(builder) => variables.push(("MILLGRID_BUILDER", builder)),

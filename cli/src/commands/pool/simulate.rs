@@ -1,26 +1,19 @@
 //! `millgrid pool simulate`
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{fs, path::PathBuf, time::Duration};
 
 use pool_sim::{Outcome, Policy, Terms, Trace};
 use proto::v1::{self, Capacity, GetPoolRequest};
 
-use super::{Idle, chart, past};
+use super::{Idle, chart, past, trace_file};
 use crate::{
     context::Context,
     failure::Failure,
-    files,
     globals::Format,
     grammar::{duration, numbers, resources},
     view::{forecast::Forecast, worker::cpus},
 };
 
-/// Bytes of a trace's file.
-const TRACE_BYTES: usize = 256 << 20;
 /// The default memory of a machine, large enough for any task.
 const ENOUGH_MIB: u64 = u32::MAX as u64;
 const MAX: u32 = 50;
@@ -35,8 +28,9 @@ const BOOT: Duration = Duration::from_secs(60);
   millgrid pool simulate --history 30d --pool cpu --max 80 --chart cpu.svg
   millgrid pool simulate --trace log.swf --max 100 --cpus 8 --spot-loss 5%
 
-A trace is CSV with the columns `submit_seconds,tasks,cpus,memory_mib,seconds[,queue]`, or a log in the Standard Workload
-Format. It is played three times: with the pool, with AWS's target tracking on the backlog per instance, and as if all
+A trace is CSV with the columns `submit_seconds,tasks,cpus,memory_mib,seconds[,queue]`, an export of Slurm's
+`sacct -P`, or a log in the Standard Workload Format, and may be compressed with gzip.
+It is played three times: with the pool, with AWS's target tracking on the backlog per instance, and as if all
 machines were always there. The last has the bounds: nobody waits less, and the work alone costs as much.")]
 pub struct Args {
     /// The trace of jobs: a file, or `-` for stdin
@@ -89,7 +83,7 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
         None => None,
     };
     let trace = match (&args.trace, args.history) {
-        (Some(path), _) => read(path)?,
+        (Some(path), _) => trace_file::read(path, context)?,
         (None, Some(since)) => past::trace(&context.grid()?, since).await?,
         (None, None) => {
             return Err(Failure::usage("trace", "a trace is needed")
@@ -170,17 +164,4 @@ fn price(pool: &v1::Pool) -> Option<f64> {
     let of_type = |name: &str| pool.prices.iter().find(|price| price.instance_type == name);
     let price = pool.groups.iter().find_map(|group| of_type(&group.instance_type))?;
     Some(price.micros_an_hour as f64 / 1e6)
-}
-
-fn read(path: &Path) -> Result<Trace, Failure> {
-    let file = (path.as_os_str() != "-").then_some(path);
-    let text = files::read_bounded(file, TRACE_BYTES).map_err(|error| Failure::file("read", path, &error))?;
-    if text.len() > TRACE_BYTES {
-        let message = format!("`{}` has more than {} MiB", path.display(), TRACE_BYTES >> 20);
-        return Err(Failure::usage("trace", message).hint("shorten it, e.g. to one month"));
-    }
-    Trace::read(&text).map_err(|malformed| {
-        Failure::usage("trace", format!("`{}`: {malformed}", path.display()))
-            .hint("a CSV trace has the columns `submit_seconds,tasks,cpus,memory_mib,seconds[,queue]`")
-    })
 }

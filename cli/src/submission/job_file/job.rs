@@ -24,15 +24,18 @@ use crate::{
 
 /// The fields that are allowed only in a job.
 pub const OWN: [&str; 6] = ["id", "command", "script", "arguments", "array", "after"];
-const ARRAY: [&str; 8] = ["range", "lines", "csv", "jsonl", "sweep", "zip", "max_running", "rows_of"];
+const ARRAY: [&str; 10] =
+    ["range", "lines", "csv", "delimiter", "header_row", "jsonl", "sweep", "zip", "max_running", "rows_of"];
 
 /// Levels of lists and tables in a value of a job file's sweep.
 const MAX_NESTING: usize = 100;
 
 /// Options and their field names in a job file. An option precedes any option that is a prefix of it.
-const WORDS: [(&str, &str); 28] = [
+const WORDS: [(&str, &str); 30] = [
     ("each-line", "array.lines"),
     ("each-csv", "array.csv"),
+    ("delimiter", "array.delimiter"),
+    ("header-row", "array.header_row"),
     ("each-jsonl", "array.jsonl"),
     ("sweep", "array.sweep"),
     ("zip", "array.zip"),
@@ -264,6 +267,8 @@ fn set_array(options: &mut Options, field: &Field<'_>, folder: &Path) -> Result<
             "range" => options.array = Some(value.parsed(array::parse)?),
             "lines" => options.each_line = Some(file(&value, folder)?),
             "csv" => sweeping.each_csv = Some(file(&value, folder)?),
+            "delimiter" => sweeping.delimiter = Some(value.parsed(crate::sheet::delimiter)?),
+            "header_row" => sweeping.header_row = Some(value.whole(1, crate::sheet::MAX_HEADER_ROW)?),
             "jsonl" => sweeping.each_jsonl = Some(file(&value, folder)?),
             "sweep" => sweeping.sweep = value.entries()?.iter().map(axis).collect::<Result<_, _>>()?,
             "zip" => sweeping.zip = value.flag()?,
@@ -289,7 +294,7 @@ fn axis(entry: &Entry<'_>) -> Result<Axis, Failure> {
     sweep::check_name(entry.key).map_err(|problem| field.wrong(problem))?;
     let values = match field.value.get_ref() {
         DeValue::Array(_) => {
-            let values = field.items()?.iter().map(|item| json(item, 0)).collect::<Result<Vec<Value>, Failure>>()?;
+            let values = field.items()?.iter().map(|item| json(item, 0)).collect::<Result<Vec<String>, Failure>>()?;
             sweep::listed(values).map_err(|problem| field.wrong(problem))?
         }
         DeValue::String(_) => field.parsed(sweep::values_of)?,
@@ -298,23 +303,24 @@ fn axis(entry: &Entry<'_>) -> Result<Axis, Failure> {
     Ok(Axis { name: entry.key.to_owned(), values })
 }
 
-/// The same value in JSON; it is inside `depth` lists and tables.
-fn json(field: &Field<'_>, depth: usize) -> Result<Value, Failure> {
+/// The same value in JSON, with numbers as they are written; it is inside `depth` lists and tables.
+fn json(field: &Field<'_>, depth: usize) -> Result<String, Failure> {
     if depth > MAX_NESTING {
         return Err(field.wrong(format!("the value is nested more than {MAX_NESTING} levels deep")));
     }
     let json = |field: &Field<'_>| json(field, depth + 1);
     Ok(match field.value.get_ref() {
-        DeValue::Boolean(value) => Value::Bool(*value),
+        DeValue::Boolean(value) => value.to_string(),
         DeValue::Integer(_) | DeValue::Float(_) => {
             let word = field.word()?;
-            word.parse().map_err(|_| field.wrong("JSON has no such number; put it in quotes"))?
+            word.parse::<Value>().map_err(|_| field.wrong("JSON has no such number; put it in quotes"))?;
+            word
         }
-        DeValue::Array(_) => Value::Array(field.items()?.iter().map(json).collect::<Result<_, _>>()?),
+        DeValue::Array(_) => format!("[{}]", field.items()?.iter().map(json).collect::<Result<Vec<_>, _>>()?.join(",")),
         DeValue::Table(_) => {
-            let entry = |entry: Entry<'_>| Ok((entry.key.to_owned(), json(&entry.field)?));
-            Value::Object(field.entries()?.into_iter().map(entry).collect::<Result<_, Failure>>()?)
+            let member = |entry: Entry<'_>| Ok(format!("{}:{}", Value::from(entry.key), json(&entry.field)?));
+            format!("{{{}}}", field.entries()?.into_iter().map(member).collect::<Result<Vec<_>, Failure>>()?.join(","))
         }
-        DeValue::String(_) | DeValue::Datetime(_) => Value::String(field.word()?),
+        DeValue::String(_) | DeValue::Datetime(_) => Value::String(field.word()?).to_string(),
     })
 }

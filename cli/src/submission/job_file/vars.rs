@@ -5,7 +5,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
+use client::row::Row;
 use proto::{limits::SPEC_BYTES, template};
+
+use crate::submission::{build::Built, placeholders};
 
 /// Bytes that a job file may expand to, with its variables replaced, its scripts read, and its defaults counted once for
 /// each job.
@@ -29,6 +32,17 @@ impl Vars {
     /// Whether any text has used the variable.
     pub fn was_used(&self, name: &str) -> bool {
         self.filled.borrow().contains_key(name)
+    }
+
+    /// Warnings of a job's columns that have the name of a variable, which takes their place in `{NAME}`.
+    pub fn hidden_columns(&self, built: &Built) -> Vec<String> {
+        let row = built.first_rows.first().and_then(|row| Row::parse(row).ok()).unwrap_or_default();
+        let is_reached =
+            |name: &str| placeholders::used(&built.spec).any(|used| used.strip_prefix("row.") == Some(name));
+        let hidden = row.columns().map(|(name, _)| name).filter(|name| self.was_used(name) && !is_reached(name));
+        hidden
+            .map(|name| format!("`{{{name}}}` is the variable; write `{{row.{name}}}` for the column of this name"))
+            .collect()
     }
 
     /// All names.

@@ -11,8 +11,8 @@ pub(super) fn read(axes: &[Axis], zip: bool, spec: &JobSpec, writer: &mut Writer
     if let Some((_, axis)) = twice {
         return Err(Failure::usage("sweep", format!("`{}` is given twice", axis.name)).hint("give all values at once"));
     }
-    let names: Vec<String> = axes.iter().flat_map(|axis| names_of(&axis.name)).collect();
-    placeholders::check(spec, &names)?;
+    let columns: Vec<String> = axes.iter().map(|axis| axis.name.clone()).collect();
+    placeholders::check(spec, &names_of(&columns))?;
     let counts: Vec<u64> = axes.iter().map(|axis| axis.values.count()).collect();
     let total =
         if zip { zipped(axes, &counts)? } else { counts.iter().fold(1, |all: u64, one| all.saturating_mul(*one)) };
@@ -44,7 +44,7 @@ pub(super) fn read(axes: &[Axis], zip: bool, spec: &JobSpec, writer: &mut Writer
             }
         }
     }
-    Ok((names, Vec::new()))
+    Ok(Found { columns, notes: Vec::new() })
 }
 
 fn zipped(axes: &[Axis], counts: &[u64]) -> Result<u64, Failure> {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proto::v1::JobSpec;
 use serde_json::Value;
 
-use super::{Found, Input, Writer, names_of, remark};
+use super::{Found, Input, Writer, names_of};
 use crate::{excerpt, failure::Failure, submission::placeholders};
 
 /// Bytes of consecutive blank lines in a file for `--each-jsonl`.
@@ -41,9 +41,9 @@ pub(super) fn read(input: &mut Input, spec: &JobSpec, writer: &mut Writer<'_>) -
                 .hint(r#"write an object a line, e.g. `{"lr": 0.1, "seed": 3}`"#));
         };
         if first.is_none() {
-            let names: Vec<String> = keys.keys().flat_map(|key| names_of(key)).collect();
-            placeholders::check(spec, &names)?;
-            first = Some((names, remark(spec, keys.keys().map(String::as_str))));
+            let columns: Vec<String> = keys.keys().cloned().collect();
+            placeholders::check(spec, &names_of(&columns))?;
+            first = Some(Found { columns, notes: Vec::new() });
         }
         let has =
             |name: &str| name.strip_prefix("row.").is_some_and(|key| keys.contains_key(key)) || keys.contains_key(name);

@@ -7,12 +7,13 @@ use clap::builder::FalseyValueParser;
 use crate::{
     failure::Failure,
     grammar::sweep::{self, Axis},
+    sheet::{self, Form},
 };
 
 /// Options that make a task of each row, beside `--each-line`.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct Sweeping {
-    /// Run a task for each row of a CSV file with a header, as {COLUMN} or {row.COLUMN}; - is stdin
+    /// Run a task for each row of a CSV, TSV or Excel table with a header, as {COLUMN} or {row.COLUMN}; - is stdin
     #[arg(
         long,
         env = "MILLGRID_SUBMIT_EACH_CSV",
@@ -21,6 +22,12 @@ pub struct Sweeping {
         help_heading = "Arrays and sweeps"
     )]
     pub each_csv: Option<PathBuf>,
+    /// The delimiter of the --each-csv table: tab, comma, semicolon, space or a character [default: detected]
+    #[arg(long, env = "MILLGRID_SUBMIT_DELIMITER", hide_env = true, value_parser = sheet::delimiter, value_name = "CHAR", help_heading = "Arrays and sweeps")]
+    pub delimiter: Option<u8>,
+    /// The line of the --each-csv table that names its columns [default: detected]
+    #[arg(long, env = "MILLGRID_SUBMIT_HEADER_ROW", hide_env = true, value_parser = clap::value_parser!(u64).range(1..=sheet::MAX_HEADER_ROW), value_name = "N", help_heading = "Arrays and sweeps")]
+    pub header_row: Option<u64>,
     /// Run a task for each object of a JSON Lines file, as {KEY} or {row.KEY}; - is stdin
     #[arg(
         long,
@@ -42,6 +49,11 @@ pub struct Sweeping {
 }
 
 impl Sweeping {
+    /// These options, with the form of the table as `above` describes it, where it does.
+    pub fn with_form_of(self, above: &Self) -> Self {
+        Self { delimiter: above.delimiter.or(self.delimiter), header_row: above.header_row.or(self.header_row), ..self }
+    }
+
     /// Whether any of these options names a source of rows.
     pub fn is_given(&self) -> bool {
         self.each_csv.is_some() || self.each_jsonl.is_some() || !self.sweep.is_empty() || self.rows_of.is_some()
@@ -54,7 +66,7 @@ pub enum Source {
     /// `--each-line`.
     Lines(PathBuf),
     /// `--each-csv`.
-    Csv(PathBuf),
+    Csv(PathBuf, Form),
     /// `--each-jsonl`.
     Jsonl(PathBuf),
     /// `--sweep`.
@@ -71,13 +83,21 @@ pub enum Source {
 impl Source {
     /// The source that the options name, if any. `array` says whether `--array` was given.
     pub fn of(array: bool, each_line: Option<PathBuf>, given: Sweeping) -> Result<Option<Self>, Failure> {
-        let Sweeping { each_csv, each_jsonl, sweep, zip, rows_of } = given;
+        let Sweeping { each_csv, delimiter, header_row, each_jsonl, sweep, zip, rows_of } = given;
+        let form = Form { delimiter, header_row };
+        if form != Form::default() && each_csv.is_none() {
+            let option = if delimiter.is_some() { "delimiter" } else { "header-row" };
+            return Err(
+                Failure::usage(option, "it describes a table, and there is none").hint("name one with `--each-csv`")
+            );
+        }
         if zip && sweep.len() < 2 {
             return Err(Failure::usage("zip", "it pairs the values of several `--sweep`")
                 .hint("give at least two, e.g. `--sweep a=1,2 --sweep b=3,4 --zip`"));
         }
         let sweep = (!sweep.is_empty()).then_some(Self::Sweep { axes: sweep, zip });
-        let files = [each_line.map(Self::Lines), each_csv.map(Self::Csv), each_jsonl.map(Self::Jsonl)];
+        let files =
+            [each_line.map(Self::Lines), each_csv.map(|file| Self::Csv(file, form)), each_jsonl.map(Self::Jsonl)];
         let mut all: Vec<Self> = files.into_iter().chain([sweep, rows_of.map(Self::Former)]).flatten().collect();
         let mut options: Vec<&str> = all.iter().map(Self::option).collect();
         if array {
@@ -94,7 +114,7 @@ impl Source {
     pub fn option(&self) -> &'static str {
         match self {
             Self::Lines(_) => "each-line",
-            Self::Csv(_) => "each-csv",
+            Self::Csv(..) => "each-csv",
             Self::Jsonl(_) => "each-jsonl",
             Self::Sweep { .. } => "sweep",
             Self::Former(_) => "array",
@@ -104,7 +124,7 @@ impl Source {
     /// Whether the rows come from stdin.
     pub fn is_stdin(&self) -> bool {
         match self {
-            Self::Lines(file) | Self::Csv(file) | Self::Jsonl(file) => file == Path::new("-"),
+            Self::Lines(file) | Self::Csv(file, _) | Self::Jsonl(file) => file == Path::new("-"),
             Self::Sweep { .. } | Self::Former(_) => false,
         }
     }

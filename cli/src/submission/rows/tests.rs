@@ -4,6 +4,10 @@ use bytes::Bytes;
 
 use super::*;
 
+fn csv(file: std::path::PathBuf) -> Source {
+    Source::Csv(file, crate::sheet::Form::default())
+}
+
 /// Reads a file's rows for a command of these words; the rows, or the message and the hint.
 fn read_text(source: fn(std::path::PathBuf) -> Source, content: &[u8], words: &[&str]) -> Result<Vec<String>, String> {
     let folder = tempfile::tempdir().unwrap();
@@ -41,7 +45,7 @@ fn every_line_is_a_row() {
     refused(Source::Lines, "", &[], "empty");
     refused(Source::Lines, "a\n", &["{nosuch}"], "`{line}`");
     refused(Source::Lines, b"a\nb\xff", &[], "f:2:2: it is not UTF-8 text");
-    refused(Source::Lines, b"\xff\xfea\0", &[], "UTF-16");
+    assert_eq!(read_text(Source::Lines, b"\xff\xfea\0\r\0b\0", &[]).unwrap(), [r#""a""#, r#""b""#]);
     refused(Source::Lines, "x".repeat(CHUNK_BYTES), &[], "f:1 has more than 256 KiB");
     refused(Source::Lines, "x".repeat(CHUNK_BYTES * 2), &[], "f:1 has more than 256 KiB");
 }
@@ -61,13 +65,13 @@ fn a_row_never_spans_chunks() {
 
 #[test]
 fn a_table_is_read_as_spreadsheets_and_pandas_write_it() {
-    check(Source::Csv, "a,b\n1,x y\n", &[r#"{"a":"1","b":"x y"}"#]);
-    check(Source::Csv, "a,b\r\n1,2\r\n\r\n3,\r\n", &[r#"{"a":"1","b":"2"}"#, r#"{"a":"3","b":""}"#]);
-    check(Source::Csv, "\u{feff}a , größe\n1,ü", &[r#"{"a":"1","größe":"ü"}"#]);
-    check(Source::Csv, "a,b\n\"x, \"\"y\"\"\",\"1\n2\"\n", &[r#"{"a":"x, \"y\"","b":"1\n2"}"#]);
+    check(csv, "a,b\n1,x y\n", &[r#"{"a":"1","b":"x y"}"#]);
+    check(csv, "a,b\r\n1,2\r\n\r\n3,\r\n", &[r#"{"a":"1","b":"2"}"#, r#"{"a":"3","b":""}"#]);
+    check(csv, "\u{feff}a , größe\n1,ü", &[r#"{"a":"1","größe":"ü"}"#]);
+    check(csv, "a,b\n\"x, \"\"y\"\"\",\"1\n2\"\n", &[r#"{"a":"x, \"y\"","b":"1\n2"}"#]);
     // The index of a data frame, and columns that a spreadsheet adds, have no name.
-    check(Source::Csv, ",a,,\n0,x,,\n1,\"\",,\n", &[r#"{"a":"x"}"#, r#"{"a":""}"#]);
-    check(Source::Csv, "index\n7", &[r#"{"index":"7"}"#]);
+    check(csv, ",a,,\n0,x,,\n1,\"\",,\n", &[r#"{"a":"x"}"#, r#"{"a":""}"#]);
+    check(csv, "index\n7", &[r#"{"index":"7"}"#]);
 }
 
 #[test]
@@ -77,26 +81,21 @@ fn a_mistake_in_a_table_is_told_with_its_place() {
         ("\n\n", "`f` is empty"),
         ("a,b\n", "there is no row"),
         ("a,a\n1,2\n", "f:1: columns 1 and 2 have the same name, `a`"),
-        (",\n1,2\n", "f:1: no column has a name"),
+        (",\n", "f:1: no column has a name"),
         ("a,b\n1,2\n1\n", "f:3: 1 field, but the header has 2"),
         ("a,b\n\"1\n\",2\n1,2,3\n", "f:4: 3 fields, but the header has 2"),
         ("a,b\n1,2\n\n\n1\n", "f:5: 1 field, but the header has 2"),
         ("a,b\n1,2\n1,\"2\n3,4\n", "f:3: a quote is opened here and never closed"),
         ("a\n\"", "f:2: a quote is opened here and never closed"),
     ] {
-        refused(Source::Csv, content, &[], expected);
+        refused(csv, content, &[], expected);
     }
-    refused(Source::Csv, b"a,b\n1,2\n1,\xe4\n", &[], "f:3, column 2: it is not UTF-8 text");
-    refused(Source::Csv, b"a,b\r\n1,\xe4\r\n", &[], "f:2, column 2: it is not UTF-8 text");
-    refused(Source::Csv, "a,b\r\n\"1\r\n\",2\r\n1\r\n2,3\r\n", &[], "f:4: 1 field");
-    refused(
-        Source::Csv,
-        format!("a,b\n1,2\n1,\"{}", "x\n".repeat(CHUNK_BYTES * 2)),
-        &[],
-        ": a row has more than 256 KiB",
-    );
-    refused(Source::Csv, "a,b\n1,2\n", &["{c}"], "there are `{index}`, `{job}`, `{attempt}`, `{a}`, `{b}`");
-    assert!(read_text(Source::Csv, b"index,a b,1st\n1,2,3\n", &["{row.index} {row.1st}"]).is_ok());
+    refused(csv, b"a,b\n1,2\n1,\xe4\n", &[], "f:3, column 2: it is not UTF-8 text");
+    refused(csv, b"a,b\r\n1,\xe4\r\n", &[], "f:2, column 2: it is not UTF-8 text");
+    refused(csv, "a,b\r\n\"1\r\n\",2\r\n1\r\n2,3\r\n", &[], "f:4: 1 field");
+    refused(csv, format!("a,b\n1,2\n1,\"{}", "x\n".repeat(CHUNK_BYTES * 2)), &[], ": a row has more than 256 KiB");
+    refused(csv, "a,b\n1,2\n", &["{c}"], "there are `{index}`, `{job}`, `{attempt}`, `{a}`, `{b}`");
+    assert!(read_text(csv, b"index,a b,1st\n1,2,3\n", &["{row.index} {row.1st}"]).is_ok());
 }
 
 #[test]
@@ -128,9 +127,19 @@ fn the_first_name_of_a_sweep_varies_slowest() {
 #[test]
 fn a_column_that_braces_cannot_hold_is_told() {
     let spec = |word: &str| JobSpec { command: vec![word.to_owned()], ..JobSpec::default() };
-    let columns = || ["größe", "a b", "ok"].into_iter();
-    assert_eq!(remark(&spec("{row.größe} {ok}"), columns()).len(), 1);
-    assert_eq!(remark(&spec("{ok} {other}"), columns()).len(), 0);
+    let columns = ["größe", "a b", "ok", "index"].map(str::to_owned);
+    assert_eq!(remark(&spec("{row.größe} {ok}"), &columns).len(), 1);
+    assert_eq!(remark(&spec("{ok} {other} {index} {row.index}"), &columns).len(), 0);
+    assert!(remark(&spec("{index}"), &columns)[0].contains("write `{row.index}`"));
+}
+
+#[test]
+fn an_empty_value_makes_no_input() {
+    let row = r#"{"id":"A1","mate":"","suffix":""}"#;
+    assert_eq!(check_sources(&["s3://b/{id}{suffix}.fq", "s3://b/{id}/{suffix}/"], row), Ok(()));
+    for source in ["{mate}", "s3://b/reads/{row.mate}"] {
+        assert!(check_sources(&[source], row).unwrap_err().contains("mate}` is empty"), "{source}");
+    }
 }
 
 proptest::proptest! {
@@ -139,7 +148,7 @@ proptest::proptest! {
     #[test]
     fn any_text_of_a_table_reaches_its_placeholder(text in r#"([{}a,"\\\r\n\x01]|\PC){0,20}"#) {
         let table = format!("a,b\n\"{}\",x\n", text.replace('"', "\"\""));
-        let row: serde_json::Value = read_text(Source::Csv, table.as_bytes(), &[]).unwrap()[0].parse().unwrap();
+        let row: serde_json::Value = read_text(csv, table.as_bytes(), &[]).unwrap()[0].parse().unwrap();
         let expanded = proto::template::expand("{a}", |name| row[name].as_str().map(str::to_owned));
         proptest::prop_assert_eq!(expanded, Ok(text));
     }
@@ -148,9 +157,9 @@ proptest::proptest! {
 #[test]
 fn endless_input_without_rows_is_not_read_to_its_end() {
     refused(Source::Jsonl, " \n".repeat(1 << 20), &[], "blank lines");
-    refused(Source::Csv, "a\n".to_owned() + &"\n".repeat(1 << 20), &[], "256 KiB");
+    refused(csv, "a\n".to_owned() + &"\n".repeat(1 << 20), &[], "256 KiB");
     refused(Source::Jsonl, "[".repeat(100_000), &[], "not JSON");
-    for source in [Source::Lines, Source::Csv, Source::Jsonl] {
+    for source in [Source::Lines as fn(_) -> _, csv, Source::Jsonl] {
         let failure = read(&source("/dev/zero".into()), &JobSpec::default(), &mut Chunks::default()).unwrap_err();
         assert!(failure.to_string().contains("256 KiB"), "{failure}");
     }

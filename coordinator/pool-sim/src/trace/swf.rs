@@ -1,7 +1,7 @@
 //! The Standard Workload Format of the Parallel Workloads Archive (Feitelson et al.): a line for each job with 18 numbers, -1
 //! where one isn't known, and comments that begin with `;`.
 
-use super::{Job, MOST_JOBS, Malformed, milliseconds};
+use super::{Job, MOST_JOBS, Malformed, milliseconds, moment_ms};
 
 /// Fields by their place, from 0.
 const SUBMIT: usize = 1;
@@ -44,7 +44,7 @@ fn job(line: u64, text: &[u8]) -> Result<Option<Job>, Malformed> {
         return Err(Malformed::line(line, format!("{processors} processors")));
     }
     Ok(Some(Job {
-        submit_ms: milliseconds(line, "submit time", fields[SUBMIT])?,
+        submit_ms: moment_ms(line, "submit time", fields[SUBMIT])?,
         tasks: processors.ceil() as u32,
         cpu_milli: 1_000,
         // Kilobytes for each processor.
