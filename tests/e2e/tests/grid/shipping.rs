@@ -65,8 +65,8 @@ fn a_project_and_local_inputs_reach_tasks_as_they_were_submitted() {
     assert_eq!(shell(&later).ok().stdout, expected.repeat(2));
 
     let reused = "millgrid submit --wait -o json --reuse --ship . --out 'lib/word=s3://dev/{job}/' -- true";
-    let reused = |before: &str| shell(&format!("{before}; {reused}")).ok().json()["reused_tasks"].clone();
-    assert_eq!([reused("true"), reused("true"), reused("echo three > lib/word")], [0, 1, 0]);
+    let reused = |before: &str| shell(&format!("{before}; {reused}")).ok().json()["reused"].is_object();
+    assert_eq!([reused("true"), reused("true"), reused("echo three > lib/word")], [false, true, false]);
     let nested = "millgrid run --cpus 0.5 --ship . -- sh -c 'echo four > lib/word; millgrid run --ship . -- ./main.sh'";
     assert_eq!(shell(nested).ok().stdout, "four\n");
     let layout = Layout::new(grid.object("tool"));
