@@ -122,6 +122,7 @@ nav:
       - design/isolation.md
       - design/fork-servers.md
       - design/staging.md
+      - design/shipping.md
       - design/history.md
       - design/autoscaling.md
       - design/aws.md

@@ -95,6 +95,8 @@ pub enum Feature {
     WorkerNames,
     /// New jobs publish directories and execute bits, and outputs that tasks overwrite are counted.
     CompleteOutputs,
+    /// The label `archives` of a session follows the release of its agent.
+    ArchivesLabel,
 }
 
 impl Feature {
@@ -124,7 +126,11 @@ impl Feature {
             | Self::PriceChanges
             | Self::UnpublishedShares
             | Self::BoundedOutputs => 7,
-            Self::NamedTokens | Self::QuarantineEvidence | Self::WorkerNames | Self::CompleteOutputs => 8,
+            Self::NamedTokens
+            | Self::QuarantineEvidence
+            | Self::WorkerNames
+            | Self::CompleteOutputs
+            | Self::ArchivesLabel => 8,
         }
     }
 }

@@ -74,6 +74,8 @@ pub struct SessionView {
     pub draining: bool,
     /// Whether the worker's machine is known.
     pub on_machine: bool,
+    /// Whether the session has the label `archives`.
+    pub has_archives: bool,
     /// The worker's full disk, as it was noted last.
     pub full_disk: Option<Arc<str>>,
     /// Host name of another machine that asks for its name, as it was noted last.

@@ -96,6 +96,8 @@ struct Attached {
 pub(crate) struct Build {
     pub version: String,
     pub commit: String,
+    /// Whether the program supports archives and Python environments.
+    has_archives: bool,
 }
 
 impl Build {
@@ -104,7 +106,7 @@ impl Build {
 
     fn of(open: &v1::OpenSession) -> Self {
         let [version, commit] = [&open.version, &open.commit].map(|text| text.chars().take(Self::MAX_CHARS).collect());
-        Self { version, commit }
+        Self { version, commit, has_archives: open.labels.contains_key(proto::archives::LABEL) }
     }
 }
 
@@ -489,9 +491,11 @@ impl Sessions {
         // A session noted as silent has had no renewal since, so its timeout keeps running across leader changes.
         let grace_ms = context.settings().session_expiry_ms.saturating_sub(context.settings().silent_after_ms);
         let notes = context.state().has(Feature::MachineSessions);
+        let relabels = context.state().has(Feature::ArchivesLabel);
         for (session, standing) in &mut self.standings {
             let Some(view) = context.state().session(*session).filter(|_| !standing.expiring) else { continue };
-            if notes && let Some(note) = standing.notes.news(&view, now_ms) {
+            let archives = standing.attached.as_ref().filter(|_| relabels).map(|attached| attached.build.has_archives);
+            if notes && let Some(note) = standing.notes.news(&view, archives, now_ms) {
                 context.propose_urgent(Command::NoteWorker(note), Waiter::Nobody);
             }
             let noted_too_long = view.silent_since_ms.is_some_and(|since| log_ms >= since + grace_ms);

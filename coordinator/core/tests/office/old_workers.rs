@@ -2,7 +2,10 @@
 
 use coordinator_core::CallId;
 use proto::internal::{call_request::Request, call_response::Response};
-use proto::v1::{ExplainJobRequest, Input, JobSpec, ListOutputsRequest, Machine, OpenSession, Role};
+use proto::v1::{
+    ExplainJobRequest, Input, JobSpec, ListOutputsRequest, LocalFile, Machine, OpenSession, PythonEnvironment, Role,
+    open_session::Resume,
+};
 
 use crate::{office::Office, sample};
 
@@ -41,6 +44,26 @@ fn a_job_with_standard_input_waits_for_a_worker_that_passes_it_on() {
     connect(&mut office, 2, false);
     office.pass(1_000);
     assert_eq!((commands(&mut office, 1).len(), commands(&mut office, 2).len()), (0, 1));
+}
+
+#[test]
+fn a_job_with_an_environment_waits_until_the_worker_is_upgraded_in_place() {
+    let mut office = Office::leader();
+    connect(&mut office, 1, false);
+    let session = office.sessions()[0].1;
+    let files = vec![LocalFile { path: "requirements.txt".to_owned(), ..LocalFile::default() }];
+    let python_environment = Some(PythonEnvironment { requirements: files[0].path.clone(), python: String::new() });
+    office.submit(3, JobSpec { files, python_environment, ..sample::job() });
+    office.pass(1_000);
+    assert!(office.refused.is_empty() && commands(&mut office, 1).is_empty(), "{:?}", office.refused);
+
+    let resume = Some(Resume { session, connection: 2, ..Resume::default() });
+    let machine = Some(Machine { id: "1".to_owned(), ..Machine::default() });
+    let labels = [(proto::archives::LABEL.to_owned(), "on".to_owned())].into();
+    let open = OpenSession { resume, machine, labels, ..sample::opening() };
+    office.connect(2, sample::caller("worker-1", Role::Worker), open);
+    (0..2).for_each(|_| office.pass(1_000));
+    assert_eq!(commands(&mut office, 2).len(), 1);
 }
 
 #[test]

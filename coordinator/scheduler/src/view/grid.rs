@@ -235,6 +235,7 @@ fn session_view(id: u64, session: &Session) -> SessionView {
         silent_since_ms: session.silent_since_ms,
         draining: !session.accepts(),
         on_machine: session.about.machine.is_some(),
+        has_archives: session.about.labels.contains_key(proto::archives::LABEL),
         full_disk: session.full_disk.clone(),
         rival: session.rival.clone(),
         applied_sequence: session.applied_sequence,

@@ -47,20 +47,22 @@ impl Notes {
         !self.full_disk.is_empty()
     }
 
-    /// The command that updates the state's notes, if they differ and an update is due.
-    pub(super) fn news(&mut self, session: &SessionView, now_ms: u64) -> Option<NoteWorker> {
+    /// The command that updates the state's notes, if they differ and an update is due. `archives` is whether the
+    /// connected agent supports them: it may be of another release than the one that opened the session.
+    pub(super) fn news(&mut self, session: &SessionView, archives: Option<bool>, now_ms: u64) -> Option<NoteWorker> {
         self.rival.take_if(|(_, asked_ms)| now_ms >= *asked_ms + RIVAL_MS);
         let rival = self.rival.as_ref().map_or("", |(host, _)| host);
         let noted = [&session.full_disk, &session.rival].map(|noted| noted.as_deref().unwrap_or_default());
         // A session opened before the rules knew machines gets its machine recorded now.
         let machine = self.machine.clone().filter(|_| !session.on_machine);
-        let known = noted == [self.full_disk.as_str(), rival] && machine.is_none();
+        let archives = archives.filter(|supported| *supported != session.has_archives);
+        let known = noted == [self.full_disk.as_str(), rival] && machine.is_none() && archives.is_none();
         if known || now_ms < self.noted_ms + NOTE_MS {
             return None;
         }
         self.noted_ms = now_ms;
         let (full_disk, rival) = (self.full_disk.clone(), rival.to_owned());
-        Some(NoteWorker { session: session.id, full_disk, rival, machine })
+        Some(NoteWorker { session: session.id, full_disk, rival, machine, archives })
     }
 
     /// Records which disk of the worker is full; empty means none.
