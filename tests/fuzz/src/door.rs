@@ -142,6 +142,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let aws = AwsProof {
         date: "19700101T000100Z".to_owned(),
         session_token: "token".to_owned(),
+        host: String::new(),
         authorization: format!(
             "AWS4-HMAC-SHA256 Credential=KEY/19700101/eu-central-1/sts/aws4_request, \
              SignedHeaders=content-type;host;x-amz-date;x-amz-security-token;x-millgrid-binding, Signature={:064}",

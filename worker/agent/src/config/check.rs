@@ -118,6 +118,16 @@ fn read_text(path: &Path) -> Result<String, Problem> {
     files::read_named(path).and_then(files::text).map_err(|error| Problem::NoFile { path: path.to_owned(), error })
 }
 
+fn bucket_names(names: Vec<String>) -> Result<Vec<String>, Problem> {
+    match names.iter().find(|name| name.is_empty() || name.contains(['/', ':', '*'])) {
+        None => Ok(names),
+        Some(name) => Err(Problem::Value {
+            key: "s3_requester_pays",
+            problem: format!("`{name}` is not a bucket's name; write it without `s3://`, a prefix or a wildcard"),
+        }),
+    }
+}
+
 /// Reads and checks everything that can be checked without the grid. Also returns the credentials with which the certificate
 /// was obtained; `None` if it was issued by hand.
 pub fn read(flags: &Keys) -> Result<(Config, Option<joining::Grounds>), Problem> {

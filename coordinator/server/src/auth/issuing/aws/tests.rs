@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use aws_sdk_s3::config::Credentials;
-use millgrid_aws::caller::sign_caller;
+use millgrid_aws::caller::{CallerProof, sign_caller};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpListener,
@@ -39,9 +39,14 @@ fn settings(endpoint: String) -> Settings {
 
 /// The proof of the holder of `key`, signed as workers and people do.
 fn proof(key: &Key) -> AwsProof {
+    proof_for_host(key, "")
+}
+
+fn proof_for_host(key: &Key, host: &str) -> AwsProof {
     let credentials = Credentials::new(key.id, key.secret, Some(key.token.to_owned()), None, "test");
-    let signed = sign_caller(credentials, REGION, "", BINDING, SystemTime::now()).unwrap();
-    AwsProof { date: signed.date, authorization: signed.authorization, session_token: signed.session_token }
+    let CallerProof { date, authorization, session_token, host } =
+        sign_caller(credentials, REGION, host, BINDING, SystemTime::now()).unwrap();
+    AwsProof { date, authorization, session_token, host }
 }
 
 /// A service that gives this answer to whatever it is asked, or none.
@@ -139,11 +144,7 @@ async fn a_proof_is_signed_for_the_standard_host_or_for_the_coordinators_fips_ho
     sts.service = OnceCell::from(Ok(Service::new(host, uri, PATIENCE).with_variant(fips.to_owned())));
     assert_eq!(sts.variant_host().await, fips);
     for (host, is_accepted) in [("", true), (fips, true), ("sts.example", false)] {
-        let credentials = Credentials::new(key.id, key.secret, Some(key.token.to_owned()), None, "test");
-        let millgrid_aws::CallerProof { date, authorization, session_token, host } =
-            sign_caller(credentials, REGION, host, BINDING, SystemTime::now()).unwrap();
-        let proof = AwsProof { date, authorization, session_token, host };
-        assert_eq!(sts.verify(&proof, BINDING).await.is_ok(), is_accepted, "{}", proof.host);
+        assert_eq!(sts.verify(&proof_for_host(&key, host), BINDING).await.is_ok(), is_accepted, "{host}");
     }
 }
 

@@ -49,7 +49,12 @@ impl Forgery {
         let (id, signed) = (self.key.id, self.signed);
         let authorization =
             format!("AWS4-HMAC-SHA256 Credential={id}/{scope}, SignedHeaders={signed}, Signature={signature}");
-        AwsProof { date, authorization, session_token: self.request.header("x-amz-security-token").to_owned() }
+        AwsProof {
+            date,
+            authorization,
+            session_token: self.request.header("x-amz-security-token").to_owned(),
+            host: String::new(),
+        }
     }
 }
 
