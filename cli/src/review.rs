@@ -12,12 +12,15 @@ use crate::{
     terminal,
     view::{
         review::{self, Review},
+        rows::Failures,
         usage::Usage,
     },
 };
 
 /// Pages of tasks that use is measured on, of up to 1000 each.
 const USAGE_PAGES: usize = 5;
+/// The failed tasks whose rows are compared.
+const FAILED_ROWS: usize = 1000;
 /// The largest groups of failures get a sample of a log: so many lines, out of so many bytes at its end.
 const SAMPLES: usize = 8;
 const SAMPLE_LINES: usize = 5;
@@ -31,23 +34,51 @@ pub async fn gather(grid: &client::Grid, job: &Job) -> Result<Review, Failure> {
         review::largest_first(job).into_iter().take(SAMPLES).filter_map(|group| group.indexes.first().copied());
     let samples =
         indexes.map(|index| async move { Some((index, timeout(PATIENCE, sample(grid, job.id, index)).await.ok()??)) });
-    let (usage, samples) = tokio::join!(usage(grid, job), join_all(samples));
-    Ok(Review { usage: usage?, samples: samples.into_iter().flatten().collect() })
+    let (compared, samples) = tokio::join!(compare(grid, job), join_all(samples));
+    let (usage, failures) = compared?;
+    Ok(Review { usage, samples: samples.into_iter().flatten().collect(), failures })
 }
 
-async fn usage(grid: &client::Grid, job: &Job) -> Result<Usage, Failure> {
-    let (mut usage, mut pages) = (Usage::default(), 0);
-    if job.tasks.unwrap_or_default().succeeded > 0 {
-        let request =
-            ListTasksRequest { job_id: job.id, states: vec![TaskState::Succeeded.into()], ..Default::default() };
+/// Measures the first tasks that succeeded, and compares their rows with those of the first that failed.
+pub async fn compare(grid: &client::Grid, job: &Job) -> Result<(Usage, Failures), Failure> {
+    let (mut usage, mut failures, mut pages) = (Usage::default(), Failures::default(), 0);
+    if has_failed_rows(job) {
+        let request = ListTasksRequest {
+            job_id: job.id,
+            states: vec![TaskState::Failed.into()],
+            rows: true,
+            ..Default::default()
+        };
+        let mut failed = Vec::new();
+        // A page may be empty, since it looks at a bounded number of tasks.
         let listed = grid.jobs().each_page_of_tasks(request, |tasks| {
-            tasks.iter().for_each(|task| usage.add(task));
+            failed.extend(tasks);
+            pages += 1;
+            failed.len() < FAILED_ROWS && pages < USAGE_PAGES
+        });
+        listed.await?;
+        (failures, pages) = (Failures::new(failed), 0);
+    }
+    if job.tasks.unwrap_or_default().succeeded > 0 {
+        let (states, rows) = (vec![TaskState::Succeeded.into()], failures.has_candidates());
+        let request = ListTasksRequest { job_id: job.id, states, rows, ..Default::default() };
+        let listed = grid.jobs().each_page_of_tasks(request, |tasks| {
+            for task in &tasks {
+                usage.add(task);
+                failures.add_success(task);
+            }
             pages += 1;
             pages < USAGE_PAGES
         });
         listed.await?;
     }
-    Ok(usage)
+    Ok((usage, failures))
+}
+
+/// Whether a job is a sweep with failed tasks.
+pub fn has_failed_rows(job: &Job) -> bool {
+    let has_rows = job.spec.as_ref().and_then(|spec| spec.array.as_ref()).is_some_and(|array| array.rows.is_some());
+    has_rows && job.tasks.unwrap_or_default().failed > 0
 }
 
 /// The last lines of standard error, or of standard output where that has none.

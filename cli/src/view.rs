@@ -24,6 +24,7 @@ pub mod progress;
 pub mod queue;
 pub mod report;
 pub mod review;
+pub mod rows;
 pub mod spec;
 pub mod task;
 pub mod times;

@@ -2,15 +2,16 @@
 
 mod log;
 
-use proto::v1::ExplainJobRequest;
+use proto::v1::{self, ExplainJobRequest, IndexRange, ListTasksRequest};
 
 use crate::{
     context::{self, Context},
     failure::Failure,
     globals::Format,
     grammar::selector::Selector,
+    review,
     submission::missing,
-    view::explanation::Explanation,
+    view::{explanation::Explanation, rows},
 };
 
 /// Arguments of explain.
@@ -39,11 +40,16 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
         let answer = grid.jobs().explain(ExplainJobRequest { job_id, index: selector.single() }).await?;
         let mut explanation = Explanation::from(&answer);
         explanation.log_tail = log::tail(&answer, &grid).await;
+        let job = if answer.attempts.is_empty() { None } else { Some(context::job(&grid, job_id).await?) };
+        explanation.row = rows::json(&row(&answer, &grid).await?);
+        if let Some(job) = job.as_ref().filter(|job| answer.index.is_none() && review::has_failed_rows(job)) {
+            explanation.shared_values = review::compare(&grid, job).await?.1.findings(job);
+        }
         if context.output.format() != Format::Json {
             context.output.one(&explanation, &explanation.id(), || explanation.screen())?;
         }
-        if !answer.attempts.is_empty() {
-            missing::hint(&context::job(&grid, job_id).await?, &grid, context).await;
+        if let Some(job) = &job {
+            missing::hint(job, &grid, context).await;
         }
         all.push(explanation);
     }
@@ -54,4 +60,12 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+/// The row of the task that an explanation is about; empty if there is none.
+async fn row(answer: &v1::Explanation, grid: &client::Grid) -> Result<String, Failure> {
+    let Some(index) = answer.attempts_index.or(answer.index) else { return Ok(String::new()) };
+    let ranges = vec![IndexRange { first: index, last: index, step: 1 }];
+    let request = ListTasksRequest { job_id: answer.job_id, ranges, rows: true, ..ListTasksRequest::default() };
+    Ok(grid.jobs().list_tasks(request).await?.tasks.pop().map(|task| task.row).unwrap_or_default())
 }

@@ -53,6 +53,7 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
             job_id: id,
             ranges: selector.tasks.clone(),
             attempts: args.attempts,
+            rows: true,
             ..ListTasksRequest::default()
         };
         if by_line && (with_tasks || !selector.tasks.is_empty()) {

@@ -2,8 +2,10 @@
 
 use proto::v1;
 use serde::Serialize;
+use serde_json::value::RawValue;
 
 use super::{
+    Row, rows,
     task::Task,
     text,
     times::{Moment, from_now, local, moment},
@@ -27,6 +29,10 @@ pub struct Explanation {
     attempts: Vec<Task>,
     /// The last lines that the last failed attempt wrote; null when there are none, or they can't be read.
     pub log_tail: Option<String>,
+    /// The parameters of the task that is explained, or whose attempts are shown.
+    pub row: Option<Box<RawValue>>,
+    /// Sentences about the values that a sweep's failed tasks share.
+    pub shared_values: Vec<String>,
 }
 
 /// One reason to wait, and for how many workers it holds.
@@ -66,6 +72,8 @@ impl From<&v1::Explanation> for Explanation {
                 explanation.attempts.iter().map(|one| Task::of_attempt(explanation.job_id, index, one)).collect()
             },
             log_tail: None,
+            row: None,
+            shared_values: Vec::new(),
         }
     }
 }
@@ -100,6 +108,10 @@ impl Explanation {
         if self.estimated_start_time.is_some() {
             let at = self.estimated_start_time;
             lines.push(format!("  may start at {} ({} from now)", local(at), from_now(at)));
+        }
+        lines.extend(self.shared_values.iter().map(|finding| format!("  {finding}")));
+        if let Some(words) = self.row.as_ref().and_then(|row| rows::words(row.get())) {
+            lines.push(format!("  task {} has {words}", self.attempts.first().map_or_else(|| self.id(), Row::id)));
         }
         lines.extend(self.attempts.iter().map(Task::attempt_line));
         if let Some(tail) = &self.log_tail {

@@ -214,7 +214,9 @@ pub fn facts(job: &v1::Job) -> Vec<(&'static str, String)> {
     for (name, words) in view.spec.iter().flat_map(Spec::lines) {
         line(name, words);
     }
-    if let Some(spec) = &job.spec {
+    if let Some(function) = crate::frames::function(job) {
+        line("function", function);
+    } else if let Some(spec) = &job.spec {
         let words = spec.command.iter().map(String::as_str);
         let command = shlex::try_join(words).unwrap_or_else(|_| spec.command.join(" "));
         let script = if spec.script.is_empty() { "" } else { "(script) " };

@@ -64,6 +64,7 @@ fn failures(job: &Job, review: &Review) -> String {
             parts.push(format!("<pre>{}</pre>", escaped(&sample.join("\n"))));
         }
     }
+    parts.extend(review.failures.findings(job).iter().map(|finding| format!("<p>{}</p>", escaped(finding))));
     if parts.is_empty() { "<p>No task has failed.</p>".to_owned() } else { parts.join("\n") }
 }
 

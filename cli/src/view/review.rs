@@ -5,11 +5,13 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use proto::v1::{Cause, FailureGroup, Job, JobState};
 use unicode_truncate::UnicodeTruncateStr;
 
-use super::{job, or_dash, usage::Usage};
+use super::{job, or_dash, rows::Failures, usage::Usage};
 use crate::{grammar::words::Word, terminal};
 
 /// Characters of the bar of progress.
 const BAR: usize = 40;
+/// The tasks of a group of failures whose rows are shown.
+const ROWS: usize = 3;
 
 /// Facts about a job beyond its record.
 #[derive(Debug, Default)]
@@ -18,6 +20,8 @@ pub struct Review {
     pub usage: Usage,
     /// The last lines of some failed tasks, by index.
     pub samples: BTreeMap<u64, Vec<String>>,
+    /// The rows of failed tasks.
+    pub failures: Failures,
 }
 
 impl Review {
@@ -44,6 +48,9 @@ impl Review {
             let sample = self.sample(job, group).into_iter();
             lines.extend(sample.map(|line| terminal::cut(&format!("      {line}"), columns.unwrap_or(usize::MAX))));
         }
+        for finding in self.failures.findings(job) {
+            lines.extend(hanging("  shared    ", &finding, columns));
+        }
         if job.state() == JobState::Failed {
             lines.extend(hanging(
                 "  next      ",
@@ -54,12 +61,14 @@ impl Review {
         lines
     }
 
-    /// The last lines of the first task of a group, each behind the name of that task.
+    /// The rows of a group's first tasks, and the last lines of the first, each behind the name of its task.
     pub fn sample(&self, job: &Job, group: &FailureGroup) -> Vec<String> {
-        let Some((index, lines)) = group.indexes.first().and_then(|index| self.samples.get_key_value(index)) else {
-            return Vec::new();
-        };
-        lines.iter().map(|line| format!("{}.{index} | {line}", job.id)).collect()
+        let row = |index: &u64| Some(format!("{}.{index} has {}", job.id, self.failures.words(*index)?));
+        let mut sample: Vec<String> = group.indexes.iter().take(ROWS).filter_map(row).collect();
+        if let Some((index, lines)) = group.indexes.first().and_then(|index| self.samples.get_key_value(index)) {
+            sample.extend(lines.iter().map(|line| format!("{}.{index} | {line}", job.id)));
+        }
+        sample
     }
 }
 

@@ -2,9 +2,10 @@
 
 use proto::v1;
 use serde::Serialize;
+use serde_json::value::RawValue;
 
 use super::{
-    Column, Row, or_dash, text,
+    Column, Row, or_dash, rows, text,
     times::{Moment, age, local, moment},
 };
 use crate::grammar::words::Word;
@@ -25,6 +26,8 @@ pub struct Task {
     seconds: Option<f64>,
     cpu_seconds: Option<f64>,
     max_memory_mib: Option<u64>,
+    /// The task's parameters in a sweep; null for an attempt.
+    row: Option<Box<RawValue>>,
     /// The digest of the image, if the task ran in one.
     #[serde(skip_serializing_if = "Option::is_none")]
     image_digest: Option<String>,
@@ -53,6 +56,7 @@ impl Task {
             seconds: measured.then_some(task.seconds),
             cpu_seconds: measured.then_some(task.cpu_seconds),
             max_memory_mib: measured.then_some(task.max_memory_mib),
+            row: rows::json(&task.row),
             image_digest: text(&task.image_digest),
             attempt_list: attempts
                 .then(|| task.attempts.iter().map(|one| Self::of_attempt(task.job_id, task.index, one)).collect()),
@@ -77,6 +81,7 @@ impl Task {
             seconds: measured.then_some(attempt.seconds),
             cpu_seconds: measured.then_some(attempt.cpu_seconds),
             max_memory_mib: measured.then_some(attempt.max_memory_mib),
+            row: None,
             image_digest: text(&attempt.image_digest),
             attempt_list: None,
             detail: attempt.detail.clone(),
@@ -117,7 +122,11 @@ impl Row for Task {
             (Some(_), None) => age(task.start_time),
             _ => "-".to_owned(),
         }),
-        ("DETAIL", |task| text(&task.detail).or_else(|| task.image_digest.clone()).unwrap_or_default()),
+        ("DETAIL", |task| {
+            let row = task.row.as_ref().and_then(|row| rows::words(row.get()));
+            let detail = text(&task.detail).or_else(|| task.image_digest.clone());
+            row.into_iter().chain(detail).collect::<Vec<_>>().join("   ")
+        }),
     ];
     const WIDE: &'static [Column<Self>] = &[
         ("CPU", |task| or_dash(task.cpu_seconds.map(|seconds| format!("{seconds:.1}s")))),
@@ -140,6 +149,7 @@ pub fn screen(task: &v1::Task) -> Vec<String> {
         }
     };
     let signal = if task.signal == 0 { String::new() } else { format!(" {}", task.signal) };
+    line("row", rows::words(&task.row));
     line("attempt", view.attempt.map(|attempt| attempt.to_string()));
     line("cause", view.cause.as_ref().map(|cause| format!("{cause}{signal}")));
     line("exit code", view.exit_code.map(|code| code.to_string()));

@@ -65,12 +65,12 @@ fn a_task_and_its_attempts_have_the_same_fields() {
     };
     let queued = concat!(
         r#"{"job_id":42,"index":7,"state":"queued","attempt":1,"exit_code":null,"cause":null,"worker":null,"#,
-        r#""create_time":"2026-11-18T11:06:40Z","start_time":null,"end_time":null,"seconds":null,"cpu_seconds":null,"max_memory_mib":null"#
+        r#""create_time":"2026-11-18T11:06:40Z","start_time":null,"end_time":null,"seconds":null,"cpu_seconds":null,"max_memory_mib":null,"row":null"#
     );
     let failed = concat!(
         r#"{"job_id":42,"index":7,"state":"failed","attempt":1,"exit_code":1,"cause":"exit_code","worker":"worker-1","#,
         r#""create_time":"2026-11-18T11:06:40Z","start_time":"2026-11-18T11:06:40Z","end_time":"2026-11-18T11:06:40Z","#,
-        r#""seconds":1.5,"cpu_seconds":1.25,"max_memory_mib":7}"#
+        r#""seconds":1.5,"cpu_seconds":1.25,"max_memory_mib":7,"row":null}"#
     );
     check(&task::Task::new(&task, false), &format!("{queued}}}"));
     check(&task::Task::new(&task, true), &format!("{queued},\"attempt_list\":[{failed}]}}"));
@@ -123,7 +123,7 @@ fn an_explanation_has_every_field() {
         concat!(
             r#"{"job_id":42,"index":7,"state":"queued","summary":"waits","#,
             r#""reasons":[{"reason":"resources_cpu","workers":2,"detail":"busy","advice":"ask for less"}],"#,
-            r#""position":null,"ahead":41,"estimated_start_time":null,"attempts":[],"log_tail":null}"#
+            r#""position":null,"ahead":41,"estimated_start_time":null,"attempts":[],"log_tail":null,"row":null,"shared_values":[]}"#
         ),
     );
 }

@@ -89,10 +89,8 @@ impl Shape {
 
 /// The largest of the requests for GPUs.
 fn gpus(given: &mut Given, processes: u64) -> Result<Gpus, Invalid> {
-    let sockets = match given.names().any(|name| name == "gpus-per-socket") {
-        true => read(given, "sockets-per-node", count)?.unwrap_or(1),
-        false => 1,
-    };
+    let counts_sockets = given.names().any(|name| name == "gpus-per-socket");
+    let sockets = if counts_sockets { read(given, "sockets-per-node", count)?.unwrap_or(1) } else { 1 };
     let mut all = read(given, "gres", slurm::generic_resources)?.unwrap_or_default();
     for (option, times) in
         [("gpus", 1), ("gpus-per-node", 1), ("gpus-per-socket", sockets), ("gpus-per-task", processes)]

@@ -11,7 +11,7 @@ const JOB: &str = "schema:text id:whole name:text? state:text held:bool queue:te
 
 const TASK: &str = "job_id:whole index:whole state:text attempt:whole? exit_code:integer? cause:text? worker:text? \
     create_time:time start_time:time? end_time:time? seconds:number? cpu_seconds:number? \
-    max_memory_mib:number?";
+    max_memory_mib:number? row:object?";
 
 const COUNTS: [&str; 8] = ["waiting", "queued", "leased", "running", "succeeded", "failed", "cancelled", "skipped"];
 
@@ -109,7 +109,7 @@ fn an_explanation_has_all_its_fields() {
     let id = grid.submit(&["--hold", "--", "true"]).to_string();
     let explanation = grid.json(&["explain", &id]);
     let fields = "job_id:whole index:whole? state:text summary:text reasons:array position:whole? ahead:whole? \
-        estimated_start_time:time? attempts:array log_tail:text?";
+        estimated_start_time:time? attempts:array log_tail:text? row:object? shared_values:array";
     check_fields(&explanation, fields);
     let reasons = explanation["reasons"].as_array().unwrap();
     assert!(reasons.iter().any(|reason| reason["reason"] == "held"), "{explanation}");

@@ -83,3 +83,37 @@ fn a_flow_within_the_limit_passes_every_coordinator_and_a_larger_one_is_refused(
     let refused = grid.millgrid(["submit", "-f", &flow(17_000)]);
     assert!(refused.code == 2 && refused.stderr.contains("16 MiB"), "{}", refused.stderr);
 }
+
+#[test]
+fn failures_show_their_rows_and_the_value_that_they_share() {
+    let grid = Grid::shared();
+    let sweep = ["--sweep", "lr=[0.10, 1e-4]", "--sweep", "seed=02..03", "--", "test", "{seed}", "!=", "03"];
+    let id = grid.submit(&sweep);
+    grid.wait_for_end(id, e2e::SOON);
+    let (job, finding) = (id.to_string(), "all 2 failed tasks have seed=03; no task with it succeeded");
+    for command in [&["show", &job][..], &["explain", &job], &["job", "report", &job, "--html", "-"]] {
+        let shown = grid.millgrid(command).ok().stdout;
+        assert!(shown.contains(&format!("{id}.1 has lr=0.10 seed=03")) && shown.contains(finding), "{shown}");
+    }
+    let task = grid.millgrid(["show", &format!("{id}.3"), "-o", "json"]).ok().stdout;
+    assert!(task.contains(r#""row":{"lr":1e-4,"seed":"03"}"#), "{task}");
+}
+
+#[test]
+fn a_job_file_keeps_its_digits_and_describes_its_table() {
+    let grid = Grid::shared();
+    let file = r#"
+        vars = { id = "x" }
+        [[job]]
+        array.sweep.python = [3.9, 3.10]
+        command = ["printf", "%s", "{python}"]
+        [[job]]
+        array = { csv = "doses.txt", delimiter = "semicolon", header_row = 2 }
+        command = ["printf", "%s", "{id} {dose}"]
+    "#;
+    fs::write(grid.file("digits.toml"), file).unwrap();
+    fs::write(grid.file("doses.txt"), "May\rid;dose\rA; 0,5\r;\r").unwrap();
+    let submitted = grid.millgrid(["submit", "-f", "digits.toml"]).ok().complains(&["write `{row.id}`"]).stdout;
+    let printed: Vec<_> = submitted.lines().map(|id| printed(&grid, id.parse().unwrap())).collect();
+    assert_eq!(printed, [vec!["3.9", "3.10"], vec!["x 0,5"]]);
+}
