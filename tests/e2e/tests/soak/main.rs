@@ -4,3 +4,4 @@
 mod images;
 mod outages;
 mod shipping;
+mod slurm_clients;

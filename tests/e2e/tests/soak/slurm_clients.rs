@@ -1,0 +1,70 @@
+//! Unmodified Toil and rslurm on Millgrid's Slurm commands. `cargo xtask soak` installs both.
+
+use std::{env, fs, time::Duration};
+
+use e2e::{CommandLine, Grid, Options};
+
+const TOIL: &str = r#"
+import os, sys
+from toil.common import Toil
+from toil.job import Job
+
+def square(job, number):
+    assert "SLURM_JOB_ID" in os.environ
+    return number * number
+
+def fan_out(job, count):
+    squares = [job.addChildJobFn(square, number, memory="200M", disk="1M").rv() for number in range(count)]
+    return job.addFollowOnJobFn(total, squares, memory="200M", disk="1M").rv()
+
+def total(job, squares):
+    return sum(squares)
+
+if __name__ == "__main__":
+    with Toil(Job.Runner.getDefaultArgumentParser().parse_args()) as toil:
+        print("total", toil.start(Job.wrapJobFn(fan_out, 4, memory="200M", disk="1M")))
+"#;
+
+const RSLURM: &str = r#"
+library(rslurm)
+job <- slurm_apply(function(a, b) a * b, data.frame(a = 1:6, b = 10), jobname = "products", nodes = 3, cpus_per_node = 1)
+cat("total", sum(unlist(get_slurm_out(job, wait = TRUE))), get_job_status(job)$completed, "\n")
+long <- slurm_call(function() Sys.sleep(600), list(), jobname = "long")
+cancel_slurm(long)
+"#;
+
+/// Runs a client in the background, since it may take longer than a test's shell command may, and returns its output.
+fn run(grid: &Grid, command: &str) -> String {
+    grid.shell(&format!(
+        "millgrid slurm install ~/bin; ({command} > client.out 2> client.err; echo $? > client.end) > /dev/null 2>&1 &"
+    ))
+    .ok();
+    let read = |name: &str| fs::read_to_string(grid.file(name)).unwrap_or_default();
+    e2e::until("the client has ended", Duration::from_secs(600), || read("client.end").ends_with('\n').then_some(()));
+    assert_eq!(read("client.end"), "0\n", "{}", read("client.err"));
+    read("client.out")
+}
+
+#[test]
+fn toil_runs_a_workflow() {
+    let Ok(python) = env::var("MILLGRID_TEST_TOIL_PYTHON") else {
+        return e2e::skip("MILLGRID_TEST_TOIL_PYTHON names no Python with Toil");
+    };
+    let grid = Grid::start(Options { workers: 1, cpus: 4, ..Options::default() });
+    fs::write(grid.file("flow.py"), TOIL).unwrap();
+    // Toil's real-time logger would listen on all addresses.
+    let options = "--batchSystem slurm --realTimeLogging false --statePollingWait 1 --retryCount 0";
+    let command = format!("PATH=$(dirname '{python}'):$PATH '{python}' flow.py ./store {options}");
+    assert_eq!(run(&grid, &command), "total 14\n");
+}
+
+#[test]
+fn rslurm_applies_a_function_and_waits_for_it() {
+    let grid = Grid::start(Options { workers: 1, cpus: 4, ..Options::default() });
+    if grid.shell("Rscript -e 'library(rslurm)' || echo missing").ok().stdout == "missing\n" {
+        return e2e::skip("R with rslurm is not installed");
+    }
+    fs::write(grid.file("apply.R"), RSLURM).unwrap();
+    assert_eq!(run(&grid, "Rscript apply.R"), "total 210 TRUE \n");
+    assert_eq!(grid.millgrid(["show", "last", "-o", "json"]).ok().stdout.matches(r#""state":"cancelled""#).count(), 1);
+}
