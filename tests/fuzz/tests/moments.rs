@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use mutatis::Session;
 
-/// The run time of each target.
-const TIME: Duration = Duration::from_secs(3);
+/// The inputs of each target. A count, unlike a time, gives the same verdict on every machine.
+const INPUTS: u64 = 1500;
 /// No input may take longer.
 const SLOW: Duration = Duration::from_secs(1);
 
@@ -14,10 +14,8 @@ fn try_for_a_moment(name: &str) {
     let target = fuzz::TARGETS.iter().find(|target| target.name == name).unwrap();
     let seeds = (target.seeds)();
     seeds.iter().for_each(|seed| (target.run)(seed));
-    let begun = Instant::now();
     let mut session = Session::new().seed(20_261_217);
-    let mut tried = 0u64;
-    while begun.elapsed() < TIME {
+    for tried in 0..INPUTS {
         let mut bytes = seeds[tried as usize % seeds.len()].clone();
         for _ in 0..=tried % 8 {
             session.mutate(&mut bytes).unwrap();
@@ -25,9 +23,7 @@ fn try_for_a_moment(name: &str) {
         let started = Instant::now();
         (target.run)(&bytes);
         assert!(started.elapsed() < SLOW, "{name}: {:?} for {bytes:?}", started.elapsed());
-        tried += 1;
     }
-    println!("{name}: {tried} inputs");
 }
 
 #[test]
