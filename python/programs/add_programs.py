@@ -9,7 +9,7 @@ from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
-PROGRAMS = ("millgrid", "millgrid-coordinator", "millgrid-worker")
+PROGRAMS = ("millgrid", "millgrid-coordinator", "millgrid-worker", "millgrid-machine")
 #: `e_machine` of the ELF header.
 MACHINES = {62: "x86_64", 183: "aarch64"}
 

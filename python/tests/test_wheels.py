@@ -17,7 +17,7 @@ from conftest import PORTS
 from millgrid import _dev
 
 PACKAGE = Path(__file__).resolve().parent.parent
-PROGRAMS = {"millgrid", "millgrid-coordinator", "millgrid-worker"}
+PROGRAMS = {"millgrid", "millgrid-coordinator", "millgrid-worker", "millgrid-machine"}
 
 
 def run(*words: str | Path, env: dict[str, str] | None = None) -> str:

@@ -1,4 +1,4 @@
-//! `cargo xtask install`: the three programs in PREFIX/bin.
+//! `cargo xtask install`: the programs in PREFIX/bin.
 
 use std::{
     env, fs,
@@ -9,16 +9,18 @@ use std::{
 use anyhow::Context;
 
 use crate::{
+    package,
     process::Interrupt,
     workspace::{BINARIES, Workspace},
 };
 
 /// Builds and copies.
-pub fn run(workspace: &Workspace, interrupt: &Interrupt, prefix: &Path) -> anyhow::Result<ExitCode> {
-    workspace.build_binaries(interrupt)?;
+pub fn run(workspace: &Workspace, interrupt: &Interrupt, prefix: &Path, without_aws: bool) -> anyhow::Result<ExitCode> {
+    let programs: Vec<&str> = if without_aws { BINARIES.to_vec() } else { package::programs().collect() };
+    workspace.build(programs.iter().copied(), interrupt)?;
     let folder = expand(prefix)?.join("bin");
     fs::create_dir_all(&folder).with_context(|| format!("can't make {}", folder.display()))?;
-    for name in BINARIES {
+    for name in programs {
         let to = folder.join(name);
         // A running program can't be written over, but another may take its name.
         let fresh = folder.join(format!(".{name}.new"));

@@ -97,11 +97,14 @@ enum Command {
         #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(100..=100_000))]
         tasks: u32,
     },
-    /// Build, and put the three binaries on the PATH
+    /// Build, and put the programs on the PATH
     Install {
         /// They go to PREFIX/bin
         #[arg(long, default_value = "~/.local")]
         prefix: PathBuf,
+        /// Leave out millgrid-machine, which only `millgrid aws up` needs and which takes longest to build
+        #[arg(long)]
+        without_aws: bool,
     },
 }
 
@@ -164,7 +167,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Package { into } => package::run(&workspace, &interrupt, &into),
         Command::UpgradeTest(options) => upgrade::run(&workspace, &interrupt, &options),
         Command::Day { tasks } => test::day(&workspace, &interrupt, tasks),
-        Command::Install { prefix } => install::run(&workspace, &interrupt, &prefix),
+        Command::Install { prefix, without_aws } => install::run(&workspace, &interrupt, &prefix, without_aws),
     }
 }
 

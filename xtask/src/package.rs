@@ -42,7 +42,7 @@ pub struct Release {
 /// Builds the programs and packs them.
 pub fn run(workspace: &Workspace, interrupt: &Interrupt, into: &Path) -> anyhow::Result<ExitCode> {
     workspace.build(programs(), interrupt)?;
-    let release = make(workspace, interrupt, &env::current_dir()?.join(into))?;
+    let release = make(workspace, interrupt, &env::current_dir()?.join(into), true)?;
     [&release.name].into_iter().chain(&release.files).for_each(|file| println!("{}", into.join(file).display()));
     check_portable(&release).map(|()| ExitCode::SUCCESS)
 }
@@ -63,7 +63,7 @@ pub fn programs() -> impl Iterator<Item = &'static str> {
 }
 
 /// Packs programs that are built already. `into` is an absolute path; a release of the same name in it is replaced.
-pub fn make(workspace: &Workspace, interrupt: &Interrupt, into: &Path) -> anyhow::Result<Release> {
+pub fn make(workspace: &Workspace, interrupt: &Interrupt, into: &Path, with_bill: bool) -> anyhow::Result<Release> {
     let name = format!("millgrid-{VERSION}-{ARCHITECTURE}");
     let prefix = into.join(&name);
     if prefix.exists() {
@@ -81,8 +81,11 @@ pub fn make(workspace: &Workspace, interrupt: &Interrupt, into: &Path) -> anyhow
 
     let (tarball, bill) = (format!("{name}.tar.gz"), format!("{name}.cdx.json"));
     call("tar", &["--sort=name", "--owner=0", "--group=0", "--numeric-owner", "-czf", &tarball, &name])?;
-    fs::write(into.join(&bill), bill::of_materials(workspace, interrupt)?)?;
-    let mut files = vec![tarball, bill];
+    let mut files = vec![tarball];
+    if with_bill {
+        fs::write(into.join(&bill), bill::of_materials(workspace, interrupt)?)?;
+        files.push(bill);
+    }
     if on_path("dpkg-deb").is_some() {
         let (folder, package) = (tempfile::tempdir_in(into)?, format!("millgrid_{VERSION}_{ARCHITECTURE}.deb"));
         fs::write(place(folder.path(), "DEBIAN/control")?, control(glibc_minor))?;

@@ -10,6 +10,7 @@ mod libtest;
 mod python;
 mod release;
 pub mod ruff;
+mod simulation;
 pub mod steps;
 
 use std::{
@@ -102,8 +103,8 @@ pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> a
 
 /// `cargo xtask soak`: the end-to-end tests that are too slow or heavy for CI (`tests/e2e/tests/soak/`).
 pub fn soak(workspace: &Workspace, interrupt: &Interrupt, filter: Option<&str>) -> anyhow::Result<ExitCode> {
-    workspace.build_binaries(interrupt)?;
-    in_turn(&Surroundings { workspace, interrupt, logs: &logs(workspace)?, filter }, [steps::SOAK].iter())
+    workspace.build(package::programs().chain(["simulation"]), interrupt)?;
+    in_turn(&Surroundings { workspace, interrupt, logs: &logs(workspace)?, filter }, steps::SOAK.iter())
 }
 
 /// `cargo xtask day`: the test that is too long for every change (`tests/emulated-aws/day/`).

@@ -5,6 +5,7 @@ use std::{env, path::Path, process::ExitCode};
 use anyhow::bail;
 
 use crate::{
+    package,
     process::{self, Interrupt},
     python::Environment,
     workspace::Workspace,
@@ -12,7 +13,7 @@ use crate::{
 
 /// Builds both into a folder.
 pub fn run(workspace: &Workspace, interrupt: &Interrupt, into: &Path) -> anyhow::Result<ExitCode> {
-    workspace.build_binaries(interrupt)?;
+    workspace.build(package::programs(), interrupt)?;
     let environment = Environment::open(&workspace.target.join("xtask/python"), interrupt)?;
     let into = env::current_dir()?.join(into);
     let mut build = environment.pip(["wheel", "--no-deps", "--wheel-dir"]);

@@ -24,41 +24,64 @@ const TORCH: &str = "2.13.0";
 /// Names a Python that has PyTorch.
 const TORCH_PYTHON: &str = "MILLGRID_TEST_TORCH_PYTHON";
 
+/// Options of pytest. The tests wait more than they work, and those of one file share a grid.
+const IN_PARALLEL: &[&str] = &["-n", "3", "--dist", "loadfile", "--max-worker-restart=0"];
+const SOAK: &[&str] = &["-m", "soak"];
+
 /// Installs, checks and tests.
 pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    let workspace = surroundings.workspace;
-    let package = workspace.root.join("python");
-    let environment = Environment::open(&workspace.target.join("xtask/python"), surroundings.interrupt)?;
-    let mut needs = environment.pip(["install"]);
-    needs.arg(format!("{}[test]", package.display()));
-    let mut total = Tally::default();
-    for (name, command) in [("python-install", needs), ("python-reinstall", environment.reinstall(&package))] {
-        let tally = plain(surroundings, name, command)?;
-        if tally.failed > 0 {
-            return Ok(tally);
-        }
-        total.add(&tally);
-    }
+    let package = surroundings.workspace.root.join("python");
+    let (environment, mut total) = (install(surroundings, &package)?, Tally::default());
     let mut pyright = environment.command(["-m", "pyright", "--pythonpath"]);
     pyright.arg(&environment.python);
     for (name, mut check) in [("python-mypy", environment.command(["-m", "mypy"])), ("python-pyright", pyright)] {
         check.current_dir(&package);
         total.add(&plain(surroundings, name, check)?);
     }
-    total.add(&pytest(surroundings, &environment, &package)?);
+    total.add(&pytest(surroundings, &environment, &package, IN_PARALLEL)?);
     if surroundings.filter.is_none() {
         total.add(&others(surroundings, &environment, &package)?);
     }
     Ok(total)
 }
 
-fn pytest(surroundings: &Surroundings, environment: &Environment, package: &Path) -> anyhow::Result<Tally> {
+/// Runs the tests that are marked `soak`, one at a time.
+pub fn soak(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+    let package = surroundings.workspace.root.join("python");
+    pytest(surroundings, &install(surroundings, &package)?, &package, SOAK)
+}
+
+fn install(surroundings: &Surroundings, package: &Path) -> anyhow::Result<Environment> {
+    let environment = Environment::open(&surroundings.workspace.target.join("xtask/python"), surroundings.interrupt)?;
+    let mut needs = environment.pip(["install"]);
+    needs.arg(format!("{}[test]", package.display()));
+    for (name, command) in [("python-install", needs), ("python-reinstall", environment.reinstall(package))] {
+        ensure!(plain(surroundings, name, command)?.failed == 0, "the package can't be installed");
+    }
+    Ok(environment)
+}
+
+fn pytest(
+    surroundings: &Surroundings,
+    environment: &Environment,
+    package: &Path,
+    options: &[&str],
+) -> anyhow::Result<Tally> {
     let mut tests = environment.command(["-m", "pytest", "-p", "no:cacheprovider", "-rfEs"]);
+    tests.args(options);
     if let Some(filter) = surroundings.filter {
         tests.args(["-k", filter]);
     }
     tests.current_dir(package).envs(torch(surroundings)?.map(|python| (TORCH_PYTHON, python)));
     let (ended, output, mut tally) = watched(surroundings, "python-pytest", tests)?;
+    // The filter of `soak` may be meant for another step.
+    if options == SOAK
+        && surroundings.filter.is_some()
+        && count(&output) == Tally::default()
+        && output.contains(" deselected")
+    {
+        return Ok(Tally::default());
+    }
     tally.add(&count(&output));
     output.lines().filter(|line| line.starts_with("SKIPPED")).for_each(|line| println!("   {line}"));
     // A run without any passed test counts as a failure.

@@ -10,19 +10,31 @@ use crate::{package, process};
 /// The glibc of Ubuntu 22.04 and Debian 12. Programs that are built there must run on Amazon Linux 2023.
 const PORTABLE_BUILDERS: [&str; 2] = ["glibc 2.35", "glibc 2.36"];
 
-/// One check each for the sums, the bill of materials and glibc, and one for each archive: its programs run, and it has their manual.
+/// Checks a release without its bill of materials, whose tool takes minutes to compile.
 pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+    check(surroundings, false)
+}
+
+/// Checks a whole release.
+pub fn soak(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+    if surroundings.selects("release") { check(surroundings, true) } else { Ok(Tally::default()) }
+}
+
+/// One check each for the sums, the bill of materials and glibc, and one for each archive: its programs run, and it has their manual.
+fn check(surroundings: &Surroundings, with_bill: bool) -> anyhow::Result<Tally> {
     let Surroundings { workspace, interrupt, .. } = surroundings;
     let folder = tempfile::tempdir_in(surroundings.logs)?;
-    let release = package::make(workspace, interrupt, folder.path())?;
+    let release = package::make(workspace, interrupt, folder.path(), with_bill)?;
     let call = |program: &str, arguments: &[&str]| {
         process::output(Command::new(program).args(arguments).current_dir(&folder), interrupt)
     };
     call("sha256sum", &["--check", "SHA256SUMS"])?;
     fs::remove_dir_all(folder.path().join(&release.name))?;
     let mut tally = Tally::PASSED;
-    check_bill(&fs::read_to_string(folder.path().join(format!("{}.cdx.json", release.name)))?)?;
-    tally.passed += 1;
+    if with_bill {
+        check_bill(&fs::read_to_string(folder.path().join(format!("{}.cdx.json", release.name)))?)?;
+        tally.passed += 1;
+    }
     if PORTABLE_BUILDERS.contains(&call("getconf", &["GNU_LIBC_VERSION"])?.trim()) {
         package::check_portable(&release)?;
         tally.passed += 1;

@@ -1,11 +1,19 @@
 //! The steps of `cargo xtask test`.
 
-use std::{env, path::Path, process::Command, thread, time::Duration};
+use std::{
+    env,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
 
-use super::{Tally, cgroup2, compat, deny, images, infrastructure, leftovers, libtest, python, release, ruff};
+use super::{
+    Tally, cgroup2, compat, deny, images, infrastructure, leftovers, libtest, python, release, ruff, simulation,
+};
 use crate::{
     docs,
     process::{self, Ended, Interrupt},
+    python::Environment,
     tidy, tools,
     workspace::{BINARIES, Workspace},
 };
@@ -20,6 +28,13 @@ pub struct Surroundings<'a> {
     pub logs: &'a Path,
     /// A filter on the names of tests.
     pub filter: Option<&'a str>,
+}
+
+impl Surroundings<'_> {
+    /// Whether the filter lets a test of this name run.
+    pub fn selects(&self, name: &str) -> bool {
+        self.filter.is_none_or(|filter| name.contains(filter))
+    }
 }
 
 /// A step.
@@ -48,30 +63,30 @@ pub const STEPS: &[Step] = &[
     Step { name: "e2e", about: "real processes, driven through the command line", run: e2e },
     Step { name: "python", about: "the Python package: types, and its tests against real processes", run: python::run },
     Step { name: "infrastructure", about: "Terraform and Packer, without AWS", run: infrastructure::run },
-    Step { name: "simulation", about: "a grid on one thread, with faults", run: simulation },
+    Step { name: "simulation", about: "a grid on one thread, with faults", run: simulation::run },
     Step { name: "release", about: "a release, packed and unpacked", run: release::run },
 ];
 
-/// The only step of `cargo xtask soak`.
-pub const SOAK: Step = Step { name: "soak", about: "slow and heavy tests of real processes", run: soak };
+/// The steps of `cargo xtask soak`.
+pub const SOAK: &[Step] = &[
+    Step { name: "e2e", about: "slow and heavy tests of real processes", run: soak },
+    Step { name: "python", about: "slow tests of the Python package", run: python::soak },
+    Step { name: "infrastructure", about: "long stories on the emulated AWS", run: infrastructure::soak },
+    Step { name: "simulation", about: "every planted bug", run: simulation::soak },
+    Step { name: "release", about: "a release with its bill of materials", run: release::soak },
+];
+
+/// The version of uv that builds the tests' Python environments.
+const UV: &str = "uv==0.9.17";
 
 /// The tests of single sign-on run an OpenID provider from npm.
 pub const NPM: (&str, &str) = ("npm", "npm");
 
 /// No command may hang a build for ever. The longest, which compiles everything, takes half of this on two idle cores.
-const LIMIT: Duration = Duration::from_secs(40 * 60);
+const LIMIT: Duration = Duration::from_secs(70 * 60);
 
 /// The most lines of a failed step's output that are printed; its file has all.
 const MOST_LINES: usize = 400;
-
-/// Simulated minutes without a planted bug: some ten seconds, with seeds of every kind among them.
-const MINUTES: &str = "40";
-
-/// Simulators that look for planted bugs at one time.
-const AT_ONCE: usize = 2;
-
-/// The simulated minutes within which each planted bug must be found.
-const PLANTED_MINUTES: &str = "600";
 
 fn tidy(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     let mut tally = Tally::default();
@@ -150,25 +165,42 @@ fn e2e(surroundings: &Surroundings) -> anyhow::Result<Tally> {
         prepared => prepared?,
     }
     // Tests wait more than they work, but a grid is nine processes: more at once would measure the machine.
-    real_processes(surroundings, "e2e", &["--test=grid", "--test=attacks"], "4")
+    real_processes(surroundings, "e2e", &["--test=grid", "--test=attacks"], "4", &[])
 }
 
 fn soak(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    let tally = real_processes(surroundings, "soak", &["--test=soak"], "1")?;
-    // The check for leftover processes always counts.
-    anyhow::ensure!(tally != Tally::PASSED, "no soak test matches the filter");
-    Ok(tally)
+    install(surroundings, &[("Rscript", "r-cran-rslurm")]);
+    let toil = [("MILLGRID_TEST_TOIL_PYTHON", python_tool(surroundings, "toil==9.6.0")?.join("python"))];
+    let tally = real_processes(surroundings, "soak", &["--test=soak"], "1", &toil)?;
+    // The check for leftover processes counts only beside tests.
+    Ok(if tally == Tally::PASSED { Tally::default() } else { tally })
+}
+
+/// Installs a package from PyPI into an environment of its own, and returns the folder of its programs.
+fn python_tool(surroundings: &Surroundings, requirement: &str) -> anyhow::Result<PathBuf> {
+    let folder = surroundings.workspace.target.join("xtask").join(requirement.replace("==", "-"));
+    let environment = Environment::open(&folder, surroundings.interrupt)?;
+    process::output(&mut environment.pip(["install", requirement]), surroundings.interrupt)?;
+    Ok(folder.join("bin"))
 }
 
 /// Runs test programs of the crate `e2e`.
-fn real_processes(surroundings: &Surroundings, name: &str, programs: &[&str], threads: &str) -> anyhow::Result<Tally> {
+fn real_processes(
+    surroundings: &Surroundings,
+    name: &str,
+    programs: &[&str],
+    threads: &str,
+    variables: &[(&str, PathBuf)],
+) -> anyhow::Result<Tally> {
     install(surroundings, &[("ip", "iproute2"), ("tmux", "tmux"), NPM]);
     let root = tempfile::Builder::new().prefix("millgrid-e2e-").tempdir()?;
     let mut e2e = with_tests(surroundings.workspace, "test");
     // Cargo's fingerprints depend on the selected targets. Without the programs it would compile `proto` once more.
     e2e.args(BINARIES.map(|name| format!("--bin={name}")));
     e2e.arg("--no-fail-fast").args(programs).args(["--", "--show-output", "--test-threads", threads]);
-    e2e.args(surroundings.filter).env("TMPDIR", root.path());
+    e2e.args(surroundings.filter).env("TMPDIR", root.path()).envs(variables.iter().cloned());
+    let path = env::var_os("PATH").unwrap_or_default();
+    e2e.env("PATH", env::join_paths(env::split_paths(&path).chain([python_tool(surroundings, UV)?]))?);
     let tally = tests(surroundings, name, e2e);
     // Whatever happened to the tests, no process of theirs outlives them.
     let left = leftovers::kill(root.path())?;
@@ -179,49 +211,6 @@ fn real_processes(surroundings: &Surroundings, name: &str, programs: &[&str], th
             println!("   left behind, and killed:");
             left.iter().for_each(|process| println!("     {process}"));
             tally.failed += 1;
-        }
-    }
-    Ok(tally)
-}
-
-fn simulation(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    let program = surroundings.workspace.program("simulation");
-    let run = |arguments: &[&str]| -> anyhow::Result<(Option<i32>, String)> {
-        let mut command = Command::new(&program);
-        let captured = process::capture(command.args(arguments), surroundings.interrupt)?;
-        Ok((captured.code, captured.stdout + &captured.stderr))
-    };
-    let mut tally = Tally::default();
-    let mut check = |what: &str, holds: bool, output: &str| {
-        println!("   {what}: {}", if holds { "yes" } else { "NO" });
-        if holds {
-            tally.passed += 1;
-        } else {
-            output.lines().for_each(|line| println!("   | {line}"));
-            tally.failed += 1;
-        }
-    };
-    let (code, output) = run(&["--minutes", MINUTES])?;
-    check("every invariant holds", code == Some(0), &output);
-    println!("   {}", output.lines().last().unwrap_or_default());
-    check("shares of saturated queues were compared", !output.contains(" 0 minutes fair"), &output);
-    let (code, output) = run(&["--seed", "1", "--twice"])?;
-    check("the same seed has the same history", code == Some(0), &output);
-    // A simulator that doesn't find what was planted proves nothing. Each takes one processor.
-    let list = run(&["--plant", "list"])?.1;
-    let plants: Vec<&str> = list.lines().collect();
-    for plants in plants.chunks(AT_ONCE) {
-        let ended = thread::scope(|scope| {
-            let begin = |plant: &&str| {
-                let arguments = ["--plant", *plant, "--minutes", PLANTED_MINUTES].map(str::to_owned);
-                scope.spawn(move || run(&arguments.each_ref().map(String::as_str)))
-            };
-            let runs: Vec<_> = plants.iter().map(begin).collect();
-            runs.into_iter().map(|run| run.join().expect("it doesn't panic")).collect::<Vec<_>>()
-        });
-        for (plant, ended) in plants.iter().zip(ended) {
-            let (code, output) = ended?;
-            check(&format!("`{plant}` is found"), code == Some(1), &output);
         }
     }
     Ok(tally)
