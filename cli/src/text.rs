@@ -46,8 +46,8 @@ pub fn decode(content: Box<dyn Read>) -> io::Result<Box<dyn Read>> {
     }
     // Without a mark, UTF-16 shows by the zero beside each ASCII character.
     let unmarked = match head[..] {
-        [1.., 0, 1.., 0, ..] => Some(UTF_16LE),
-        [0, 1.., 0, 1.., ..] => Some(UTF_16BE),
+        [1..=255, 0, 1..=255, 0, ..] => Some(UTF_16LE),
+        [0, 1..=255, 0, 1..=255, ..] => Some(UTF_16BE),
         _ => None,
     };
     let mut decoder = DecodeReaderBytesBuilder::new();

@@ -35,7 +35,7 @@ pub fn to_csv(origin: &Origin, content: impl Read, wanted: &[&str]) -> Result<(V
     let visible = workbook.sheets_metadata().iter().filter(|sheet| sheet.visible == SheetVisible::Visible);
     let is_table = |sheet: &&calamine::Sheet| sheet.typ == calamine::SheetType::WorkSheet;
     let names: Vec<String> = visible.filter(is_table).map(|sheet| sheet.name.clone()).collect();
-    let (mut best, mut count) = (None, 0);
+    let (mut best, mut count) = (None::<(usize, String, Cells)>, 0);
     for name in names {
         let cells = cells(&mut workbook, &name).map_err(|problem| refuse(format!("sheet `{name}`: {problem}")))?;
         let named = wanted.iter().filter(|wanted| cells.values().any(|cell| layout::is_named(cell, wanted))).count();

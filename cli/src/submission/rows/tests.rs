@@ -149,7 +149,7 @@ proptest::proptest! {
     fn any_text_of_a_table_reaches_its_placeholder(text in r#"([{}a,"\\\r\n\x01]|\PC){0,20}"#) {
         let table = format!("a,b\n\"{}\",x\n", text.replace('"', "\"\""));
         let row: serde_json::Value = read_text(csv, table.as_bytes(), &[]).unwrap()[0].parse().unwrap();
-        let expanded = proto::template::expand("{a}", |name| row[name].as_str().map(str::to_owned));
+        let expanded = template::expand("{a}", |name| row[name].as_str().map(str::to_owned));
         proptest::prop_assert_eq!(expanded, Ok(text));
     }
 }

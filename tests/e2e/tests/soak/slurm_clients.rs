@@ -40,7 +40,7 @@ fn run(grid: &Grid, command: &str) -> String {
     ))
     .ok();
     let read = |name: &str| fs::read_to_string(grid.file(name)).unwrap_or_default();
-    e2e::until("the client has ended", Duration::from_secs(600), || read("client.end").ends_with('\n').then_some(()));
+    e2e::until("the client has ended", Duration::from_secs(600), || read("client.end").ends_with('\n'));
     assert_eq!(read("client.end"), "0\n", "{}", read("client.err"));
     read("client.out")
 }
@@ -48,7 +48,7 @@ fn run(grid: &Grid, command: &str) -> String {
 #[test]
 fn toil_runs_a_workflow() {
     let Ok(python) = env::var("MILLGRID_TEST_TOIL_PYTHON") else {
-        return e2e::skip("MILLGRID_TEST_TOIL_PYTHON names no Python with Toil");
+        return e2e::skip("Toil", "MILLGRID_TEST_TOIL_PYTHON is not set");
     };
     let grid = Grid::start(Options { workers: 1, cpus: 4, ..Options::default() });
     fs::write(grid.file("flow.py"), TOIL).unwrap();
@@ -62,7 +62,7 @@ fn toil_runs_a_workflow() {
 fn rslurm_applies_a_function_and_waits_for_it() {
     let grid = Grid::start(Options { workers: 1, cpus: 4, ..Options::default() });
     if grid.shell("Rscript -e 'library(rslurm)' || echo missing").ok().stdout == "missing\n" {
-        return e2e::skip("R with rslurm is not installed");
+        return e2e::skip("R with rslurm", "it is not installed");
     }
     fs::write(grid.file("apply.R"), RSLURM).unwrap();
     assert_eq!(run(&grid, "Rscript apply.R"), "total 210 TRUE \n");
