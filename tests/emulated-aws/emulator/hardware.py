@@ -106,7 +106,12 @@ class Machine:
         peer = ["peer", "eth0", "address", mac, "netns", name]
         run("ip", "link", "add", self._link, "master", "vpc", "up", "type", "veth", *peer)
         # Every address is on the link: other machines answer for theirs, and the emulator for all that it serves.
-        for command in [f"address add {address} dev eth0", "link set lo up", "link set eth0 up", "route add default dev eth0"]:
+        for command in [
+            f"address add {address} dev eth0",
+            "link set lo up",
+            "link set eth0 up",
+            "route add default dev eth0",
+        ]:
             run("ip", "-n", name, *command.split())
         run("ip", "route", "replace", address, "dev", "vpc")
         enter = ["sh", "-c", 'echo $$ > "$0/cgroup.procs" && exec "$@"', cgroup, "nsenter", f"--net=/run/netns/{name}"]

@@ -63,14 +63,19 @@ class Network:
         """Whether a route leads to a service: through a VPC endpoint, or a NAT gateway in a zone that is up."""
         table = self._route_table(instance.subnet["SubnetId"])
         for endpoint in self._described("vpc_endpoints", "VpcEndpoints"):
-            is_used = endpoint["VpcEndpointType"] == "Interface" or table.get("RouteTableId") in endpoint["RouteTableIds"]
+            is_used = (
+                endpoint["VpcEndpointType"] == "Interface" or table.get("RouteTableId") in endpoint["RouteTableIds"]
+            )
             if is_used and endpoint["ServiceName"] == f"com.amazonaws.{REGION}.{service}":
                 return instance.zone not in self.down
         named = {route.get("NatGatewayId") for route in table.get("Routes", [])}
         zones = {one["SubnetId"]: one["AvailabilityZone"] for one in self._described("subnets", "Subnets")}
         return instance.zone not in self.down and any(
             zones.get(nat["SubnetId"]) not in self.down
-            and any(one.get("GatewayId", "").startswith("igw-") for one in self._route_table(nat["SubnetId"]).get("Routes", []))
+            and any(
+                one.get("GatewayId", "").startswith("igw-")
+                for one in self._route_table(nat["SubnetId"]).get("Routes", [])
+            )
             for nat in self._described("nat_gateways", "NatGateways")
             if nat["NatGatewayId"] in named and nat["State"] == "available"
         )

@@ -26,7 +26,11 @@ QUOTAS = {
     "L-FE5A380F": ("vpc", "NAT gateways per Availability Zone", 5),
 }
 #: The codes of the vCPU quotas for On-Demand and for Spot, by class of instance types.
-FAMILIES = {"Standard": ("L-1216C47A", "L-34B43A08"), "G": ("L-DB2E81BA", "L-3819A6DF"), "P": ("L-417A185B", "L-7212CCBC")}
+FAMILIES = {
+    "Standard": ("L-1216C47A", "L-34B43A08"),
+    "G": ("L-DB2E81BA", "L-3819A6DF"),
+    "P": ("L-417A185B", "L-7212CCBC"),
+}
 CLASSES = {
     code: f"{family}/{market}"
     for family, codes in FAMILIES.items()

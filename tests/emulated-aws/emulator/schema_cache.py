@@ -66,7 +66,9 @@ def serving(provider_socket: str) -> Iterator[str]:
     """Yields the path of the proxy's socket."""
     path = f"{provider_socket}-cache"
     # Go's gRPC server rejects the authority that gRPC derives from a socket's path.
-    with grpc.insecure_channel(f"unix:{provider_socket}", [*UNLIMITED, ("grpc.default_authority", "provider")]) as channel:
+    with grpc.insecure_channel(
+        f"unix:{provider_socket}", [*UNLIMITED, ("grpc.default_authority", "provider")]
+    ) as channel:
         server = grpc.server(ThreadPoolExecutor(32), [Proxy(channel)], options=UNLIMITED)
         server.add_insecure_port(f"unix:{path}")
         server.start()

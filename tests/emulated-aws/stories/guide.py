@@ -50,7 +50,9 @@ class Reader:
         """certificates and `terraform apply`; three coordinators begin a grid"""
         for words in ["get-caller-identity\n", "init-ca", "terraform apply"]:
             self.first.follow(words)
-        until("three coordinators are ready", lambda: self.account.network.balancers["lab-grid"].healthy() == len(SLOTS))
+        until(
+            "three coordinators are ready", lambda: self.account.network.balancers["lab-grid"].healthy() == len(SLOTS)
+        )
 
     def enter(self) -> None:
         """the way in, by a certificate and by an IAM role"""
@@ -80,7 +82,9 @@ class Reader:
         wanted = {"load balancer", "keep-alive", "coordinators' disks", "versions", "IAM", "S3"}
         until(f"{wanted} are good", lambda: wanted <= good(self.second.run(inside)))
         (worker,) = self.account.groups.of("lab-cpu")
-        until("IMDS, IAM and S3 are good", lambda: {"IMDS", "IAM", "S3"} <= good(worker.machine.run(f"{inside} || true")))
+        until(
+            "IMDS, IAM and S3 are good", lambda: {"IMDS", "IAM", "S3"} <= good(worker.machine.run(f"{inside} || true"))
+        )
 
     def replace(self) -> None:
         """a coordinator is replaced, and the next machine takes its volume"""
@@ -96,7 +100,13 @@ class Reader:
         """CloudWatch has a task's output, and the metric of each alarm"""
         logs = self.account.client("logs")
         events = until("logs arrive", lambda: logs.filter_log_events(logGroupName="/millgrid/lab/tasks/cpu")["events"])
-        assert json.loads(events[0]["message"]) == {"job": 1, "index": 0, "attempt": 1, "stream": "stdout", "line": "hello"}
+        assert json.loads(events[0]["message"]) == {
+            "job": 1,
+            "index": 0,
+            "attempt": 1,
+            "stream": "stdout",
+            "line": "hello",
+        }
         cloudwatch = self.account.client("cloudwatch")
         alarms = {alarm["AlarmName"]: alarm for alarm in cloudwatch.describe_alarms()["MetricAlarms"]}
         for name, alarm in alarms.items():

@@ -15,7 +15,6 @@ from emulator.shell import run, until
 from terminal import Terminal
 
 
-
 class Laptop:
     def __init__(self, account: Account) -> None:
         self.account, self.state = account, account.home / ".local/state/millgrid/aws/lab"

@@ -35,7 +35,9 @@ class Terminal:
         with tempfile.NamedTemporaryFile("r") as kept:
             command = ["bash", "-aeuo", "pipefail", "-c", f"{self._functions}\n{lines}\nenv -0 > {kept.name}"]
             place = {"cwd": self.variables["PWD"], "env": self.variables}
-            ended = subprocess.run(command, input=f"{answer}\n", stdout=subprocess.PIPE, text=True, timeout=1500, **place)
+            ended = subprocess.run(
+                command, input=f"{answer}\n", stdout=subprocess.PIPE, text=True, timeout=1500, **place
+            )
             if ended.returncode != 0:
                 raise Failed(f"{lines}\nended with {ended.returncode}: {ended.stdout[-5000:]}")
             self.variables = dict(one.split("=", 1) for one in kept.read().split("\0") if one)

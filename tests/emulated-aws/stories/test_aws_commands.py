@@ -32,7 +32,9 @@ def test_three_commands_run_a_job_through_the_tunnel_and_leave_nothing(account, 
     assert laptop.terminal.follow("run -- echo hello").strip() == "hello"
     assert "c3" in laptop.terminal.follow("aws status")
 
-    assert {call.params["DocumentName"] for call in account.calls if call.action == "ssm:StartSession"} == {"lab-tunnel"}
+    assert {call.params["DocumentName"] for call in account.calls if call.action == "ssm:StartSession"} == {
+        "lab-tunnel"
+    }
     assert set(account.network.balancers) == {"lab-grid"}
     assert not account.network.stranded, "a machine was launched before its route"
     for file in laptop.state.rglob("*"):
