@@ -63,7 +63,11 @@ class Backend:
 
     def answer(self, call: Call) -> Response:
         if call.protocol != "cbor":
-            return self._send(call.request)
+            response = self._send(call.request)
+            if response.status == 500:
+                # Clients would retry for minutes.
+                raise ApiError("NotEmulated", f"moto failed at {call.action}; see the emulator's standard error")
+            return response
         # Moto doesn't speak CBOR, so boto3 repeats the call in a protocol that it does speak.
         try:
             result = self.client(call.model)._make_api_call(call.operation, call.params)

@@ -13,6 +13,7 @@ from . import IMAGE, OPERATOR, PORT, REGION, URL, ZONES
 from .auto_scaling import AutoScaling
 from .backend import Backend, Clients
 from .ec2 import Ec2
+from .efs import Efs
 from .faults import Faults
 from .groups import TERMINATING, Groups
 from .instances import Instance
@@ -38,6 +39,7 @@ class Cloud:
             "autoscaling": AutoScaling(self),
             "cloudwatch": self.quotas,
             "ec2": self.ec2,
+            "efs": Efs(),
             "service-quotas": self.quotas,
             "ssm": self.ssm,
         }

@@ -36,7 +36,7 @@ KEY = "etc/ssh/user_key"
 
 @contextlib.contextmanager
 def running(builder: Path, root: Path) -> Iterator[int]:
-    """Copies the root that `builder.sh` made to `root`, and yields the port of its SSH server on the loopback address."""
+    """Copies the root that `builder.sh` made to `root`, and yields the loopback port of its SSH server."""
     subprocess.run(["cp", "--archive", "--reflink=auto", builder, root], check=True)
     add_stand_ins(root)
     keygen = ["/usr/bin/ssh-keygen", "-q", "-t", "rsa", "-b", "2048", "-m", "PEM", "-N", "", "-f", KEY]
