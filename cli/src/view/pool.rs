@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proto::v1;
+use proto::{limits, v1};
 use serde::Serialize;
 
 use super::{
@@ -61,14 +61,16 @@ impl From<&v1::Pool> for Pool {
     fn from(pool: &v1::Pool) -> Self {
         let group = |group: &v1::MachineGroup| {
             let v1::Capacity { cpu_milli, memory_mib, gpus, scratch_gib } = group.machine.unwrap_or_default();
+            // A declaration that leaves a size open has the largest possible one, until a worker joins.
+            let known = |size: u64, largest: u64| if size == largest { 0 } else { size };
             let price = pool.prices.iter().find(|price| price.instance_type == group.instance_type);
             Group {
                 name: if group.name.is_empty() { pool.name.clone() } else { group.name.clone() },
                 types: Some(group.instance_type.clone()).filter(|name| !name.is_empty()).into_iter().collect(),
                 cpu_milli,
-                memory_mib,
+                memory_mib: known(memory_mib, limits::MEMORY_MIB),
                 gpus,
-                scratch_gib,
+                scratch_gib: known(scratch_gib, limits::SCRATCH_GIB),
                 price: price.map(|price| price.micros_an_hour as f64 / 1e6),
                 spot: group.labels.get("lifecycle").is_some_and(|lifecycle| lifecycle == "spot"),
             }
