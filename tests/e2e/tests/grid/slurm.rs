@@ -50,11 +50,10 @@ fn partitions_features_and_nodes_choose_the_worker() {
     let grid = Grid::start(Options { workers: 2, cpus: 2, ..Options::default() });
     grid.shell(SETUP).ok();
     grid.shell("millgrid queue create closed && millgrid queue pause closed").ok();
-    let run = |options: &str| {
-        grid.shell(&format!("srun {options} sh -c 'echo $SLURM_JOB_PARTITION $MILLGRID_WORKER $MILLGRID_CPUS'"))
-    };
-    assert_eq!(run("-p nosuch,closed,main -C 'fpga|architecture' -x worker-1").ok().stdout, "main worker-2 1\n");
-    assert_eq!(run("-w worker-1 --exclusive").ok().stdout, "default worker-1 2\n");
+    let run = |options: &str| grid.shell(&format!("srun {options} sh -c 'echo $SLURM_JOB_PARTITION $MILLGRID_CPUS'"));
+    assert_eq!(run("-p nosuch,closed,main -C 'fpga|architecture' -x worker-1").ok().stdout, "main 1\n");
+    assert_eq!(run("-w worker-1 --exclusive").ok().stdout, "default 2\n");
+    assert_eq!([1, 2].map(|job| grid.task(job)["worker"].clone()), ["worker-2", "worker-1"]);
     let refused = grid.shell("sbatch --test-only -p nosuch --wrap true; [ $? = 1 ]").ok();
     refused.complains(&["invalid partition specified: nosuch", "millgrid queue create nosuch"]);
     let several = grid.shell("printf '#SBATCH -N 4\\ntrue\\n' | millgrid submit -; [ $? = 2 ]").ok();
