@@ -2,6 +2,7 @@
 
 It needs a grid as docs/deploy/aws.md deploys it, `millgrid` on the PATH with an admin's identity, AWS credentials that may use the
 pool's group, and a pool that is empty and that nobody else uses meanwhile. It starts two machines, one after the other.
+`--platform` adds the checks of smoke_platform.py, which start two more, and a GPU machine with `--gpu-pool`.
 """
 
 from __future__ import annotations
@@ -73,7 +74,7 @@ class Smoke:
         groups = [group["name"] for group in pool["groups"]]
         expect(groups == [self.name], f"the pool must have the one group {self.name}, and has {groups}")
         expect(pool["min"] == 0 < pool["max"], "the pool needs --min 0, and --max 1 or more")
-        expect(pool["idle_seconds"] >= 300, "the pool needs --idle 5m or more, or the grid ends the machine in mid-check")
+        expect(pool["idle_seconds"] >= 300, f"run `millgrid pool set {self.pool} --idle 5m`, or the grid ends the machine in mid-check")
         expect(self.is_empty(), f"{self.name} has machines; wait until it is empty, or name another pool")
 
     def volumes(self) -> None:
@@ -219,11 +220,20 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--pool", default="cpu", help="the pool to use (cpu)")
     parser.add_argument("--region", default=os.environ.get("AWS_REGION"), help="AWS_REGION, or that of your profile")
     parser.add_argument("--yes", action="store_true", help="don't ask before machines are started")
+    parser.add_argument("--platform", action="store_true", help="also check Amazon Linux, Session Manager, quotas and logs")
+    parser.add_argument("--gpu-pool", metavar="POOL", help="with --platform: a pool of GPU instances")
+    parser.add_argument("--tunnel-profile", metavar="PROFILE", help="with --platform: an AWS profile with only the policy NAME-tunnel")
+    parser.add_argument("--ecr-image", metavar="IMAGE", help="with --platform: an image in one of the pool's `ecr_repositories`")
+    parser.add_argument("--secret", metavar="ssm:/PATH", help="with --platform: a secret that you and the pool may use")
     options = parser.parse_args(arguments)
+    options.platform |= any((options.gpu_pool, options.tunnel_profile, options.ecr_image, options.secret))
     try:
-        smoke = Smoke(boto3.Session(region_name=options.region), options.name, options.pool)
+        session = boto3.Session(region_name=options.region)
+        smoke = Smoke(session, options.name, options.pool)
         smoke.check_pool()
         print(f"This starts two machines of {smoke.name}, at your cost, for about a quarter of an hour in all.")
+        if options.platform:
+            print("The platform's checks start two more machines, and one of --gpu-pool, and take as long again.")
         print(f"At the end EVERY machine of {smoke.name} is terminated: nobody else may use the pool meanwhile.")
         expect(options.yes or sys.stdin.isatty(), "there is no terminal to ask on; say --yes")
         expect(options.yes or input("Go on? [y/N] ").strip().lower() in ("y", "yes"), "nothing was started")
@@ -235,6 +245,10 @@ def main(arguments: list[str]) -> int:
     passed = False
     try:
         passed = all(holds(check) for check in smoke.checks())
+        if passed and options.platform:
+            from smoke_platform import Platform
+
+            passed = all([holds(check) for check in Platform(sys.modules[__name__], smoke, session, options).checks()])
     except KeyboardInterrupt:
         print("interrupted; cleaning up")
     finally:
