@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
 import subprocess
 import tempfile
 import time
@@ -15,7 +16,7 @@ TOOLS = ["ip", "losetup", "pgrep", "strip", "terraform", "unshare"]
 #: Names the container's cgroup, inside it.
 CGROUP = "MILLGRID_EMULATOR_CGROUP"
 #: The variables that pass into the container. Neither the caller's AWS account nor the caller's grid may be meant.
-KEPT = ("PATH", "PYTHON", "LD_LIBRARY_PATH")
+KEPT: tuple[str, ...] = ("PATH", "PYTHON", "LD_LIBRARY_PATH")
 KEPT += tuple(f"MILLGRID_{name}" for name in ["BUILDER", "CLIENT_PYTHON", "PACKER", "PROGRAMS", "TERRAFORM_MIRROR"])
 
 
@@ -29,7 +30,7 @@ def cgroup() -> Path:
 
 def missing() -> list[str]:
     """What this machine lacks for booting emulated ones."""
-    needs = {tool: shutil.which(tool) for tool in TOOLS}
+    needs: dict[str, object] = {tool: shutil.which(tool) for tool in TOOLS}
     needs |= {"root and loop devices": os.access("/dev/loop-control", os.W_OK) and os.geteuid() == 0}
     needs |= {"cgroup version 2": _cgroups(), "Terraform's AWS provider": provider.program()}
     needs |= {"a Debian root": os.environ.get("MILLGRID_BUILDER"), "the programs": os.environ.get("MILLGRID_PROGRAMS")}
@@ -40,6 +41,8 @@ def call(command: list[str]) -> int:
     """Returns the command's exit code. It has an empty home directory, and no route to any network."""
     group = _cgroups()[0] / f"millgrid-emulator-{os.getpid()}"
     group.mkdir()
+    # The clean-up below has to run after a SIGTERM too.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     with tempfile.TemporaryDirectory(prefix="millgrid-emulator-") as home:
         environment = {name: value for name, value in os.environ.items() if name.startswith(KEPT)}
         unshare = ["unshare", "--net", "--mount", "--pid", "--mount-proc", "--kill-child"]

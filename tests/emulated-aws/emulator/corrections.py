@@ -1,4 +1,4 @@
-"""Corrections to moto, where it differs from AWS so that Terraform would see drift or couldn't destroy."""
+"""Corrections to moto, where it differs from AWS in ways that a grid or Terraform would notice."""
 
 from __future__ import annotations
 
@@ -10,7 +10,9 @@ import xmltodict
 from moto.ec2.models.instances import Instance
 from moto.ec2.models.launch_templates import LaunchTemplateBackend
 from moto.ec2.models.security_groups import SecurityGroupRule
+from moto.iam.access_control import PermissionResult
 from moto.route53.responses import Route53
+from moto.s3.models import FakeBucket
 from moto.s3.responses import S3Response
 
 
@@ -57,4 +59,6 @@ def tag_a_new_bucket(create: Callable[..., Any], response: Any, *arguments: Any)
     return answer
 
 
+# Moto ignores a bucket policy's conditions, so a statement against unencrypted connections would deny everything.
+FakeBucket.get_permission = lambda *_: PermissionResult.NEUTRAL
 SecurityGroupRule.description = property(lambda rule: (rule.ip_range or rule.source_group).get("Description"))

@@ -143,7 +143,7 @@ class Groups:
 
     def _record(self, group: str, description: str, failure: str | None = None) -> Values:
         now = datetime.now(timezone.utc)
-        activity = {"ActivityId": str(uuid.uuid4()), "AutoScalingGroupName": group, "Description": description}
+        activity: Values = {"ActivityId": str(uuid.uuid4()), "AutoScalingGroupName": group, "Description": description}
         activity |= {"Cause": "a difference between desired and actual capacity", "StartTime": now, "EndTime": now}
         activity |= {"StatusCode": "Failed" if failure else "Successful", "StatusMessage": failure, "Progress": 100}
         self.activities.insert(0, activity)

@@ -118,7 +118,7 @@ class Machine:
         unshare = ["unshare", "--mount", "--pid", "--ipc", "--uts", "--cgroup", "--kill-child"]
         with open(log, "ab") as output:
             boot = ["bash", HERE / "boot.sh", self._folder, hardware.layers(image), log, hardware.efs]
-            self._process = subprocess.Popen([*enter, *unshare, *boot], stdout=output, stderr=output)
+            self._process = subprocess.Popen(list(map(str, [*enter, *unshare, *boot])), stdout=output, stderr=output)
 
     def attach(self, volume: str) -> None:
         """Shows a volume as the NVMe driver does."""

@@ -140,13 +140,13 @@ class Network:
     def _resolve(self, name: str, is_inside: bool) -> str | None:
         if ".elb." in name:
             found = self.balancers.get(name.partition(".")[0].rpartition("-")[0])
-            return found and found.address
+            return found.address if found else None
         if name.endswith((".amazonaws.com", ".api.aws")):
             return None if ".efs." in name else AWS
         record = self._records().get(f"{name}.") if is_inside else None
         if record and "AliasTarget" in record:
             return self._resolve(record["AliasTarget"]["DNSName"].rstrip("."), is_inside)
-        return record and record["ResourceRecords"][0]["Value"]
+        return record["ResourceRecords"][0]["Value"] if record else None
 
     def _records(self) -> dict[str, Values]:
         route53, version = self._client("route53"), self._cloud.changes["route53"]

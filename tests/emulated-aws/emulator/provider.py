@@ -10,7 +10,7 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-from . import OPERATOR, URL, schema_cache
+from . import OPERATOR, URL, Values, schema_cache
 from .isolation import is_isolated
 
 #: The provider's switch for replaying its own tests. It removes the fixed delays of its waiters, which add up to
@@ -50,9 +50,10 @@ def running(variables: dict[str, str]) -> Iterator[dict[str, str]]:
     real = program()
     assert real and is_isolated()
     environment = {**os.environ, **variables, "TF_LOG": "OFF", "TF_LOG_PROVIDER": "OFF", "TF_LOG_SDK": "OFF"}
-    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
+    pipes: Values = {"stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
     with subprocess.Popen([real, "-debug"], env=environment, text=True, **pipes) as process:
         try:
+            assert process.stdout
             found = next(filter(None, (re.search(r"(TF_REATTACH_PROVIDERS)='(.*)'", line) for line in process.stdout)))
             (details,) = (providers := json.loads(found[2])).values()
             with schema_cache.serving(details["Addr"]["String"]) as details["Addr"]["String"]:

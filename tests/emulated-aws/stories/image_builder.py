@@ -46,7 +46,7 @@ def running(builder: Path, root: Path) -> Iterator[int]:
 
     class Session(socketserver.BaseRequestHandler):
         def handle(self) -> None:
-            command, path = [*UNSHARE, "sh", "-euc", ENTER, root], {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}
+            command, path = [*UNSHARE, "sh", "-euc", ENTER, str(root)], {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}
             session = subprocess.Popen(command, stdin=self.request, stdout=self.request, env=path)
             sessions.append(session)
             session.wait()

@@ -8,7 +8,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from emulator import REPOSITORY
+from emulator import REPOSITORY, Values
 from emulator.shell import Failed
 
 
@@ -34,7 +34,7 @@ class Terminal:
         print(time.strftime("%H:%M:%S"), "$", lines.strip(), flush=True)
         with tempfile.NamedTemporaryFile("r") as kept:
             command = ["bash", "-aeuo", "pipefail", "-c", f"{self._functions}\n{lines}\nenv -0 > {kept.name}"]
-            place = {"cwd": self.variables["PWD"], "env": self.variables}
+            place: Values = {"cwd": self.variables["PWD"], "env": self.variables}
             ended = subprocess.run(
                 command, input=f"{answer}\n", stdout=subprocess.PIPE, text=True, timeout=1500, **place
             )

@@ -11,4 +11,4 @@ if data.startswith(b"#!"):
     script.write_bytes(data)
     script.chmod(0o700)
     # Cloud-init sets no HOME either.
-    os.execve(script, [script], {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"})
+    os.execve(script, [str(script)], {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"})
