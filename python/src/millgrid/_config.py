@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from . import _project
+from . import _project, _tunnel
 from ._certificate import validity
 from ._errors import ConfigurationError
 
@@ -107,6 +107,7 @@ def load(
             raise ConfigurationError(f"`{endpoints[0]}` is for tasks, and {TASK_TOKEN} isn't set", hint=hint,
                                      field="endpoint")
         return Settings(endpoints, b"", b"", b"", values.get("queue") or "", dev)
+    endpoints = tuple(_tunnel.dialable(url) for url in endpoints)
     for url in endpoints:
         if not url.startswith("https://"):
             hint = "write e.g. `https://127.0.0.1:7070`"
