@@ -141,6 +141,8 @@ SWEEPS = {
     "1e-4..3e-4:1e-4": "1e-4 2e-4 3e-4",
     "1e-4..2e-4:5e-5": "1e-4 1.5e-4 2e-4",
     "-0.1..0.1:0.1": "-0.1 0 0.1",
+    "0..2e-4:1e-4": "0 1e-4 2e-4",
+    "0.5..2.5": "0.5 1.5 2.5",
     "0..100:50": "0 50 100",
     "3.10,3.9,007,resnet": "3.10 3.9 007 resnet",
     "[3.10, 123456789012345678901234]": "3.10 123456789012345678901234",
@@ -171,15 +173,16 @@ def test_a_data_frame_gives_its_rows_and_an_empty_input_is_refused(client: millg
     assert [task.row for task in job.tasks()] == [{"id": 1, "r2": "s3://dev/b.fq"}, {"id": 2, "r2": None}]
     each: Any
     for each in (frame, frame.to_dict("records"), [{"r2": "s3://dev/b.fq"}, {"r2": ""}]):
-        with pytest.raises(millgrid.InvalidArgument, match="row 1 has no `r2`"):
+        with pytest.raises(millgrid.InvalidArgument, match="row 1: `{r2}` is empty"):
             client.plan(["true"], each=each, inputs={"b.fq": "{r2}"})
+    assert client.plan(["true"], each=[{"lane": ""}], inputs={"b.fq": "s3://dev/b{lane}.fq"}).task_count == 1
     with pytest.raises(millgrid.InvalidArgument, match="not a list of rows"):
         client.plan(["true"], each="samples.csv")
 
 
 def test_hidden_columns_and_overwritten_outputs_are_warned_of(client: millgrid.Client) -> None:
     with pytest.warns(UserWarning, match=r"write `\{row.index\}`") as warned:
-        client.plan(["true"], each=[{"index": "ACGT"}])
+        client.plan(["echo", "{index}"], each=[{"index": "ACGT"}])
     assert warned[0].filename == __file__
     with pytest.warns(UserWarning, match="all tasks publish `n.txt`"):
         job = client.submit(["touch", "n.txt"], array=2, outputs={"n.txt": "s3://dev/collided/{job}/"})

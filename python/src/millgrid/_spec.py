@@ -197,8 +197,7 @@ def build(command: Sequence[str] | str, options: Options, queue: str, store: Sto
         spec.outputs.add(glob=glob, prefix=to.prefix, optional=to.optional, stream=to.stream)
     _resuming(spec, options)
     add_inputs(spec, options.get("inputs", {}), store, archives)
-    _check_placeholders(spec)
-    _sweeps.warn_of_mistakes(spec)
+    _sweeps.warn_of_mistakes(spec, _check_placeholders(spec))
     project.add_to(spec, archives, store, same_python=same_python)
     launcher.wrap(spec, project, archives, store)
     if script and spec.ByteSize() > grammar.MAX_SPEC_BYTES:
@@ -419,7 +418,8 @@ def add_rows(spec: jobs.JobSpec, rows: Iterable[Any], store: Store) -> None:
     spec.array.ranges.add(first=0, last=total - 1, step=1)
 
 
-def _check_placeholders(spec: jobs.JobSpec) -> None:
+def _check_placeholders(spec: jobs.JobSpec) -> set[str]:
+    """Refuses a placeholder that has no value; returns the names of all that the job uses."""
     known = {*_sweeps.BUILT_IN, *spec.array.rows.placeholders}
     places = [("command", word) for word in spec.command] + [("env", value) for value in spec.env.values()]
     places += [("inputs", text) for one in spec.inputs for text in (one.source, one.path)]
@@ -429,6 +429,7 @@ def _check_placeholders(spec: jobs.JobSpec) -> None:
             if name not in known:
                 hint = f"write `{{{{{name}}}}}` for literal braces"
                 raise refuse(field, f"the placeholder `{{{name}}}` has no value", hint)
+    return {name for _, text in places for name in grammar.placeholders(text)}
 
 
 def _default_name(words: Sequence[str]) -> str:

@@ -52,19 +52,21 @@ def _range(text: str) -> list[str]:
     if found is None:
         raise refuse("sweep", f"`{text}` is not a range", "write `0..9`, `0..100:10` or `0..1:0.1`")
     bounds = found[1], found[2]
-    if found[3] is None and not all(re.fullmatch(r"-?[0-9]+", bound) for bound in bounds):
-        raise refuse("sweep", f"the range `{text}` needs a step", "write e.g. `0.1..0.5:0.1` or `1e-4..3e-4:1e-4`")
+    exponent = re.search(r"[eE]([-+]?[0-9]+)", text)
     first, last, step = Decimal(found[1]), Decimal(found[2]), Decimal(found[3] or 1)
     if step <= 0 or last < first:
         raise refuse("sweep", f"the range `{text}` doesn't rise", "begin with the lower end, and use a positive step")
+    if found[3] is None and (exponent or 0 < last - first < 1):
+        raise refuse("sweep", f"the range `{text}` needs a step", "write e.g. `0.1..0.5:0.1` or `1e-4..3e-4:1e-4`")
     with localcontext() as context:
         context.prec = 250
         if (count := int((last - first) // step) + 1) > MAX_ARRAY_TASKS:
             raise refuse("sweep", f"`{text}` has {count} values, and the limit is {MAX_ARRAY_TASKS}")
         numbers = (first + step * position for position in range(count))
-        if exponent := re.search(r"[eE]([-+]?[0-9]+)", text):
-            return [f"{number.scaleb(-int(exponent[1])).normalize():f}{exponent[0]}" for number in numbers]
-        padded = any(re.fullmatch(r"0[0-9]+", bound) for bound in bounds)
+        if exponent:
+            power = int(exponent[1])
+            return [f"{number.scaleb(-power).normalize():f}e{power}" if number else "0" for number in numbers]
+        padded = re.fullmatch(r"[0-9]+\.\.[0-9]+(:[0-9]+)?", text) and any(re.match("0.", bound) for bound in bounds)
         width = max(map(len, bounds)) if padded else 0
         return [f"{number.normalize():f}".zfill(width) for number in numbers]
 
@@ -85,23 +87,36 @@ def checked(found: Iterable[Any], sources: Collection[str]) -> Iterator[Any]:
     """The rows, with NaN, which JSON lacks, as `None`.
 
     Raises:
-        InvalidArgument: A row has no value for a placeholder in one of these inputs' sources.
+        InvalidArgument: An empty value leaves one of these inputs' sources empty, or cuts it down to a prefix.
     """
-    used = {name: source for source in sources for name in placeholders(source) if name not in BUILT_IN}
+    varying = [source for source in sources if set(placeholders(source)) - set(BUILT_IN)]
     for number, row in enumerate(found):
         if isinstance(row, Mapping):
             row = {name: None if isinstance(one, float) and math.isnan(one) else one for name, one in row.items()}
-            for name, source in used.items():
-                if row.get(name, row.get(name.removeprefix("row."), True)) in (None, ""):
-                    hint = "fill in the value, or submit such rows as a job without that input"
-                    raise refuse("inputs", f"row {number} has no `{name}`, which `{source}` needs", hint)
+        for source in varying:
+            _check_source(source, row if isinstance(row, Mapping) else {"line": row}, number)
         yield row
 
 
-def warn_of_mistakes(spec: jobs.JobSpec) -> None:
-    """Warns of columns that a built-in placeholder hides, and of outputs that all tasks would write to one key."""
+def _check_source(source: str, row: Mapping[str, Any], number: int) -> None:
+    names = [name for name in placeholders(source) if name not in BUILT_IN]
+    empty = [name for name in names if row.get(name, row.get(name.removeprefix("row."), True)) in (None, "")]
+    left = source
+    for name in empty:
+        left = left.replace(f"{{{name}}}", "")
+    if empty and (not left or (left.endswith("/") and not source.endswith("/"))):
+        hint = "fill in the value, or submit such rows as a job of their own, without this input"
+        raise refuse("inputs", f"row {number}: `{{{empty[-1]}}}` is empty, so `{source}` names no file", hint)
+
+
+def warn_of_mistakes(spec: jobs.JobSpec, used: Collection[str]) -> None:
+    """Warns of columns that a built-in placeholder hides, and of outputs that all tasks would write to one key.
+
+    Args:
+        used: The placeholders in the job's texts.
+    """
     for name in BUILT_IN:
-        if name in spec.array.rows.placeholders:
+        if name in spec.array.rows.placeholders and name in used and f"row.{name}" not in used:
             message = f"`{{{name}}}` is a built-in placeholder; write `{{row.{name}}}` for your column `{name}`"
             warnings.warn(message, stacklevel=_CALLER)
     if sum((one.last - one.first) // max(1, one.step) + 1 for one in spec.array.ranges) < 2:
