@@ -22,8 +22,10 @@ const GRID_TAG: &str = "millgrid:grid";
 enum Method {
     /// Creating it again is harmless.
     Repeat,
-    /// Its import ID consists of these attributes, joined by `/`.
-    Attributes(&'static [&'static str]),
+    /// Its import ID is this attribute.
+    Attribute(&'static str),
+    /// It associates a route table with a subnet, and is imported by the IDs of both.
+    Association,
     /// The data source of its type finds it by these arguments, which are also its attributes.
     Query(&'static [&'static str]),
     /// The data source of its type finds it by its `Name` tag and the grid's tag.
@@ -49,9 +51,9 @@ fn method(resource_type: &str) -> Method {
         | "iam_role"
         | "kms_alias"
         | "ssm_document"
-        | "ssm_parameter" => Method::Attributes(&["name"]),
-        "s3_bucket" => Method::Attributes(&["bucket"]),
-        "route_table_association" => Method::Attributes(&["subnet_id", "route_table_id"]),
+        | "ssm_parameter" => Method::Attribute("name"),
+        "s3_bucket" => Method::Attribute("bucket"),
+        "route_table_association" => Method::Association,
         "iam_policy" | "launch_template" | "lb" | "lb_target_group" | "sns_topic" => Method::Query(&["name"]),
         "lb_listener" => Method::Query(&["load_balancer_arn", "port"]),
         "nat_gateway" => Method::Query(&["subnet_id"]),
@@ -139,7 +141,7 @@ fn begun(events: &[Event]) -> Vec<Suspect> {
         let ids = match (kind.as_str(), method(&resource_type)) {
             ("apply_progress", _) => continue,
             (_, Method::Repeat) => Some(Vec::new()),
-            ("apply_complete", Method::Query(_) | Method::Tags | Method::LoggedId | Method::Attributes([_]))
+            ("apply_complete", Method::Query(_) | Method::Tags | Method::LoggedId | Method::Attribute(_))
                 if !hook.id_value.is_empty() =>
             {
                 Some(vec![hook.id_value.clone()])
@@ -203,9 +205,8 @@ async fn look_up(
     for suspect in suspects.iter_mut().filter(|suspect| suspect.ids.is_none()) {
         let Some(attributes) = plan.attributes(&suspect.address) else { continue };
         match method(&suspect.resource_type) {
-            Method::Attributes(names) => {
-                let parts: Option<Vec<&str>> = names.iter().map(|name| attributes[*name].as_str()).collect();
-                suspect.ids = parts.map(|parts| vec![parts.join("/")]);
+            Method::Attribute(name) => {
+                suspect.ids = attributes[name].as_str().map(|id| vec![id.to_owned()]);
                 has_found |= suspect.ids.is_some();
             }
             Method::LoggedId => {
@@ -215,7 +216,7 @@ async fn look_up(
             _ => {
                 if let Some(query) = query(&suspect.resource_type, attributes, grid) {
                     queries.push(query);
-                    asked.push(suspect);
+                    asked.push((suspect, attributes));
                 }
             }
         }
@@ -225,11 +226,11 @@ async fn look_up(
     }
     let queries: Vec<(&str, Value)> = queries.iter().map(|(source, query)| (source.as_str(), query.clone())).collect();
     let results = probe::read(terraform, variables["region"].as_str().unwrap_or_default(), &queries).await?;
-    for (suspect, result) in asked.into_iter().zip(results) {
+    for ((suspect, attributes), result) in asked.into_iter().zip(results) {
         if let Err(ProbeError::Failed(why)) = &result {
             unsure(suspect, why);
         }
-        suspect.ids = Some(result.map(|found| ids_in(&found)).unwrap_or_default());
+        suspect.ids = Some(result.map(|found| ids_in(&found, &suspect.resource_type, attributes)).unwrap_or_default());
         has_found |= suspect.id().is_some();
     }
     Ok(has_found)
@@ -249,6 +250,10 @@ fn query(resource_type: &str, attributes: &Value, grid: &str) -> Option<(String,
             json!({ "name": known("/name")?, "private_zone": true, "vpc_id": known("/vpc/0/vpc_id")? })
         }
         ("aws_efs_file_system", _) => json!({ "tags": { "Name": known("/tags/Name")?, GRID_TAG: grid } }),
+        (_, Method::Association) => {
+            let filter = json!([{ "name": "association.subnet-id", "values": [known("/subnet_id")?] }]);
+            return Some(("aws_route_table".to_owned(), json!({ "filter": filter })));
+        }
         (_, Method::Query(names)) => {
             let pairs = names.iter().map(|name| Some(((*name).to_owned(), known(&format!("/{name}"))?)));
             Value::Object(pairs.collect::<Option<_>>()?)
@@ -262,7 +267,10 @@ fn query(resource_type: &str, attributes: &Value, grid: &str) -> Option<(String,
 }
 
 /// The IDs in a data source's result. A search for keys also finds those of deleted grids, which can't be imported.
-fn ids_in(found: &Value) -> Vec<String> {
+fn ids_in(found: &Value, resource_type: &str, attributes: &Value) -> Vec<String> {
+    if method(resource_type) == Method::Association {
+        return vec![[&attributes["subnet_id"], &found["id"]].map(|id| id.as_str().unwrap_or_default()).join("/")];
+    }
     let ids: Vec<&str> = match found["resource_tag_mapping_list"].as_array() {
         Some(keys) => keys.iter().filter_map(|key| key["resource_arn"].as_str()?.rsplit('/').next()).collect(),
         None => found["id"].as_str().into_iter().collect(),
@@ -279,14 +287,9 @@ impl Suspect {
         self.id().is_some() || method(&self.resource_type) == Method::Repeat
     }
 
-    /// Whether the error says that no resource has this suspect's ID. Import errors name either the address or the ID.
+    /// Whether the error says that no resource has this suspect's ID. It has the address only in its text, in quotes.
     fn is_missing_by(&self, error: &Diagnostic) -> bool {
-        let text = error.text().replace('\\', "");
-        let names_id = |id: &String| {
-            id.split_once('/').is_some_and(|(subnet, _)| subnet.starts_with("subnet-") && text.contains(subnet))
-        };
-        let is_subject = error.address == self.address || text.contains(&format!("\"{}\"", self.address));
-        error.is_not_found() && (is_subject || self.id().is_some_and(names_id))
+        error.is_not_found() && error.text().contains(&format!("{:?}", self.address))
     }
 }
 
