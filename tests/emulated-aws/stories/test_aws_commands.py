@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import signal
 from pathlib import Path
 
 import pytest
-from emulator import REGION
+from emulator import ACCOUNT, REGION
 from emulator.network import LAPTOP
 from emulator.shell import run, until
 
@@ -18,7 +19,7 @@ ONE_WORKER = ["--pool", "cpu=m7i.xlarge:0..1"]
 FUNCTION = """
 import millgrid
 
-with millgrid.Executor() as pool:
+with millgrid.executor() as pool:
     print(*pool.map(lambda number: number * number, range(4)))
 """
 
@@ -28,8 +29,7 @@ def count(account, action):
 
 
 def test_three_commands_run_a_job_through_the_tunnel_and_leave_nothing(account, laptop):
-    laptop.terminal.follow("aws up lab --region", answer="y")
-    assert laptop.terminal.follow("run -- echo hello").strip() == "hello"
+    assert laptop.terminal.follow("aws up lab --region", answer="y").splitlines()[-1] == "hello"
     assert "c3" in laptop.terminal.follow("aws status")
 
     assert {call.params["DocumentName"] for call in account.calls if call.action == "ssm:StartSession"} == {
@@ -41,6 +41,23 @@ def test_three_commands_run_a_job_through_the_tunnel_and_leave_nothing(account, 
         if file.is_file() and b"PRIVATE KEY-----\n" in file.read_bytes().replace(b"\\n", b"\n"):
             assert "terraform" not in file.parts and file.stat().st_mode & 0o077 == 0, file
     assert laptop.state.stat().st_mode & 0o077 == 0
+
+    # A colleague's role has the tunnel's policy and nothing else.
+    iam, sts = account.client("iam"), account.client("sts")
+    role = iam.create_role(RoleName="bob", AssumeRolePolicyDocument="{}")["Role"]["Arn"]
+    iam.attach_role_policy(RoleName="bob", PolicyArn=(policy := f"arn:aws:iam::{ACCOUNT}:policy/lab-tunnel"))
+    key = sts.assume_role(RoleArn=role, RoleSessionName="bob")["Credentials"]["AccessKeyId"]
+    bob = ["env", f"HOME={account.home}/bob", f"AWS_ACCESS_KEY_ID={key}", "millgrid"]
+    run("mkdir", account.home / "bob")
+    token = re.search(r"mg1\.\S+", run("millgrid", "token", "create", "--role", "submitter", "--name", "bob"))
+    assert token
+    run(*bob, "login", "--token", token[0])
+    assert "bob" in run(*bob, "whoami")
+    assert any(call.access_key == key and call.action == "ssm:StartSession" for call in account.calls)
+    shell = f"arn:aws:ssm:{REGION}:{ACCOUNT}:document/SSM-SessionManagerRunShell"
+    assert not account.permissions.role_allows("bob", "ssm:StartSession", shell, {})
+    iam.detach_role_policy(RoleName="bob", PolicyArn=policy)
+    iam.delete_role(RoleName="bob")
 
     laptop.terminal.follow("aws down lab", answer="lab")
     laptop.assert_nothing_is_left()
