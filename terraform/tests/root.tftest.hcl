@@ -13,6 +13,6 @@ run "the_defaults_are_those_of_the_guide" {
 
   assert {
     condition     = output.endpoint == "https://grid.lab.internal:7070" && output.groups.cpu == "lab-cpu"
-    error_message = "docs/deploy/aws.md names this endpoint and this group."
+    error_message = "docs/deploy/aws-terraform.md names this endpoint and this group."
   }
 }

@@ -26,7 +26,45 @@ variable "emails" {
 variable "event_bus_arn" {
   type        = string
   default     = null
-  description = "The bus of EventBridge that gets the ends of jobs."
+  description = "The bus of EventBridge that gets the ends of jobs. Without one, the options below create their own."
+}
+
+variable "events_to_sqs" {
+  type        = bool
+  default     = false
+  description = "Whether job and task events go to an SQS queue."
+}
+
+variable "events_to_sns" {
+  type        = bool
+  default     = false
+  description = "Whether job events go to an SNS topic."
+}
+
+variable "events_to_kinesis" {
+  type        = bool
+  default     = false
+  description = "Whether job and task events go to a Kinesis stream."
+}
+
+variable "ended_jobs_table" {
+  type        = bool
+  default     = false
+  description = "Whether a DynamoDB table keeps the ended jobs."
+}
+
+locals {
+  routes = { sqs = var.events_to_sqs, sns = var.events_to_sns, kinesis = var.events_to_kinesis, dynamodb = var.ended_jobs_table }
+  routed = anytrue(values(local.routes))
+}
+
+module "events" {
+  source = "../../modules/events"
+  count  = local.routed ? 1 : 0
+
+  name          = "prod"
+  routes        = local.routes
+  event_bus_arn = var.event_bus_arn
 }
 
 module "grid" {
@@ -39,7 +77,7 @@ module "grid" {
   client_cidrs        = ["10.0.0.0/12"]
   shared_files        = {}
   emails              = var.emails
-  event_bus_arn       = var.event_bus_arn
+  event_bus_arn       = local.routed ? module.events[0].event_bus_arn : var.event_bus_arn
   traces              = true
   watchmen            = { guard_duty = true, config = true, security_hub = true }
   keep_data           = true
@@ -75,4 +113,9 @@ module "grid" {
 output "endpoint" {
   description = "The URL of the grid."
   value       = module.grid.endpoint
+}
+
+output "events" {
+  description = "Where to read the events."
+  value       = local.routed ? module.events[0].destinations : null
 }

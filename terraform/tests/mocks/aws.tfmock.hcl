@@ -11,7 +11,7 @@ mock_data "aws_iam_policy_document" {
 }
 
 mock_data "aws_partition" {
-  defaults = { partition = "aws" }
+  defaults = { partition = "aws", dns_suffix = "amazonaws.com" }
 }
 
 mock_data "aws_region" {
@@ -23,5 +23,28 @@ mock_data "aws_subnet" {
 }
 
 mock_data "aws_vpc" {
-  defaults = { cidr_block = "10.8.0.0/16" }
+  defaults = {
+    cidr_block              = "10.8.0.0/16"
+    cidr_block_associations = []
+  }
+}
+
+mock_data "aws_ami" {
+  defaults = {
+    id                    = "ami-0123456789abcdef9"
+    root_device_name      = "/dev/xvda"
+    block_device_mappings = [{ device_name = "/dev/xvda", ebs = { volume_size = "75" }, no_device = "", virtual_name = "" }]
+  }
+}
+
+mock_data "aws_ebs_default_kms_key" {
+  defaults = { key_arn = "alias/aws/ebs" }
+}
+
+mock_data "aws_ec2_instance_type" {
+  defaults = { default_vcpus = 2, memory_size = 4096, supported_architectures = ["x86_64"] }
+}
+
+mock_data "aws_ec2_instance_type_offerings" {
+  defaults = { locations = ["eu-central-1a", "eu-central-1b", "eu-central-1c"] }
 }

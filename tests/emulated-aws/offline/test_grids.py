@@ -26,11 +26,12 @@ else:
 
 # EC2's own bound of user data.
 MOST_BYTES = 16 << 10
-BUS = "arn:aws:events:eu-central-1:123456789012:event-bus/default"
+PRODUCTION = "examples/production"
+BUS = "arn:aws:events:eu-central-1:123456789012:event-bus/prod-job-events"
 # What each asks for, beside image and authority.
 GRIDS: dict[str, dict[str, Any]] = {
+    PRODUCTION: {"emails": ["ops@example.org"], "events_to_sns": True, "ended_jobs_table": True},
     ".": {"region": "eu-central-1"},
-    "examples/production": {"emails": ["ops@example.org"], "event_bus_arn": BUS},
     "examples/several-pools": {"image_arm64": "ami-0123456789abcdef1"},
 }
 
@@ -39,6 +40,7 @@ class Grid:
     """What a grid showed while it was applied, planned again and destroyed. A process has one account at a time."""
 
     def __init__(self, terraform: Terraform, name: str, home: Path) -> None:
+        self.name, self.is_production = name, name == PRODUCTION
         root = Root(terraform, name, home, GRIDS[name])
         with Cloud() as aws:
             aws.groups.skips_hooks = True
@@ -55,7 +57,12 @@ class Grid:
             aws.client("ec2").create_volume(AvailabilityZone=ZONES[0], Size=1, TagSpecifications=tags)
             self.replanned, self.plan = root.run("plan", f"-out={home}/plan"), home / "plan.json"
             self.plan.write_text(terraform(root.folder, "show", "-json", f"{home}/plan"))
-            self.destroyed = root.run("destroy", succeeds=name != "examples/production")
+            if self.is_production:
+                aws.client("elbv2").modify_load_balancer_attributes(
+                    LoadBalancerArn=self.resources("aws_lb")[0]["arn"],
+                    Attributes=[{"Key": "deletion_protection.enabled", "Value": "false"}],
+                )
+            self.destroyed = root.run("destroy", succeeds=not self.is_production)
             self.kept = {one["type"] for one in root.read_state() if one["mode"] == "managed" and one["instances"]}
             self.left = {kind for kind, _ in inventory.take(aws) - empty}
 
@@ -70,14 +77,10 @@ class Grid:
             yield tomllib.loads(text)
 
 
-@pytest.fixture(scope="module")
-def grids(terraform: Terraform, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Grid]:
-    return {name: Grid(terraform, name, tmp_path_factory.mktemp("grid")) for name in GRIDS}
-
-
-@pytest.fixture(params=GRIDS)
-def grid(request: pytest.FixtureRequest, grids: dict[str, Grid]) -> Grid:
-    return grids[request.param]
+# CI applies the one that has the most features.
+@pytest.fixture(scope="module", params=[pytest.param(name, marks=[] if name == PRODUCTION else pytest.mark.soak) for name in GRIDS])
+def grid(request: pytest.FixtureRequest, terraform: Terraform, tmp_path_factory: pytest.TempPathFactory) -> Grid:
+    return Grid(terraform, request.param, tmp_path_factory.mktemp("grid"))
 
 
 def keys_of(program: str) -> set[str]:
@@ -105,42 +108,45 @@ def test_the_load_balancer_names_callers_and_no_machine_can(grid: Grid) -> None:
     (balancer,), (targets,) = grid.resources("aws_lb"), grid.resources("aws_lb_target_group")
     assert targets["proxy_protocol_v2"]
     subnets = {one["id"]: ip_network(one["cidr_block"]) for one in grid.resources("aws_subnet")}
-    believed = {subnets.pop(one) for one in balancer["subnets"]}
+    public = [one["id"] for one in grid.resources("aws_subnet") if "public-load-balancer" in one["tags"]["Name"]]
+    believed = {subnets.pop(one) for one in balancer["subnets"] + public}
     for told in grid.told():
         if told["role"] == "coordinator":
             assert set(map(ip_network, told["config"]["proxy_subnets"].split(","))) == believed
     assert not any(one.overlaps(other) for one in believed for other in subnets.values())
     for group in grid.resources("aws_autoscaling_group"):
-        assert not set(group["vpc_zone_identifier"] or ()) & set(balancer["subnets"])
+        assert not set(group["vpc_zone_identifier"] or ()) & {*balancer["subnets"], *public}
 
 
-@pytest.mark.parametrize("name, count", [(".", 0), ("examples/production", 3)])
-def test_coordinators_send_events_where_a_bus_is_named(grids: dict[str, Grid], name: str, count: int) -> None:
-    assert [told["config"].get("event_bus") for told in grids[name].told()].count(BUS) == count
-    policies = [json.loads(one["policy"])["Statement"] for one in grids[name].resources("aws_iam_role_policy")]
+def test_coordinators_send_events_where_a_bus_is_named(grid: Grid) -> None:
+    count = 3 if grid.is_production else 0
+    assert [told["config"].get("event_bus") for told in grid.told()].count(BUS) == count
+    policies = [json.loads(one["policy"])["Statement"] for one in grid.resources("aws_iam_role_policy")]
     rights = [one["Resource"] for policy in policies for one in policy if "events:PutEvents" in one["Action"]]
     assert rights == [BUS] * count
 
 
-@pytest.mark.parametrize("name, is_asked", [(".", False), ("examples/production", True)])
-def test_traces_and_task_logs_come_with_their_rights(grids: dict[str, Grid], name: str, is_asked: bool) -> None:
-    policies = "".join(one["policy"] for one in grids[name].resources("aws_iam_role_policy"))
+def test_traces_and_task_logs_come_with_their_rights(grid: Grid) -> None:
+    is_asked = grid.is_production
+    policies = "".join(one["policy"] for one in grid.resources("aws_iam_role_policy"))
     assert ("xray:PutTraceSegments" in policies, "/tasks/cpu" in policies) == (is_asked, is_asked)
-    for told in grids[name].told():
+    for told in grid.told():
         assert ({"coordinator": "trace_endpoint", "worker": "task_log_group"}[told["role"]] in told["config"]) == is_asked
         if "trace_endpoint" in told["config"]:
             receiver = json.loads(told["files"]["cloudwatch.json"])["traces"]["traces_collected"]["otlp"]
             assert told["config"]["trace_endpoint"] == f"http://{receiver['http_endpoint']}/v1/traces"
 
 
-def test_a_pool_requires_the_sandbox_or_turns_it_off(grids: dict[str, Grid]) -> None:
-    modes = [{told["config"].get("sandbox") for told in grid.told()} - {None} for grid in grids.values()]
-    assert modes == [{"auto"}, {"required"}, {"auto", "off"}]
+def test_a_pool_requires_the_sandbox_or_turns_it_off(grid: Grid) -> None:
+    modes = {told["config"].get("sandbox") for told in grid.told()} - {None}
+    assert modes == {".": {"auto"}, PRODUCTION: {"required"}, "examples/several-pools": {"auto", "off"}}[grid.name]
 
 
-def test_with_folders_of_owners_no_worker_reaches_data_by_its_own_role(grids: dict[str, Grid]) -> None:
-    grid = grids["examples/production"]
+def test_with_folders_of_owners_no_worker_reaches_data_by_its_own_role(grid: Grid) -> None:
     config = next(told["config"] for told in grid.told() if told["role"] == "coordinator")
+    if not grid.is_production:
+        assert "data_role" not in config
+        return
     assert re.fullmatch(r"s3://[^/]+/jobs/\{owner\}/,s3://example-results/\{queue\}/", config["data_write"])
     assert [role["labels"] for role in config["aws_role"]] == [{"data": "clinical"}]
     policies = {one["name"]: json.loads(one["policy"])["Statement"] for one in grid.resources("aws_iam_role_policy")}
@@ -157,11 +163,11 @@ def test_nothing_drifts_and_the_size_of_pools_is_the_grids_to_say(grid: Grid) ->
     assert "No changes" in grid.replanned, grid.replanned
 
 
-def test_checkov_finds_nothing(grids: dict[str, Grid]) -> None:
+def test_checkov_finds_nothing(grid: Grid) -> None:
     # With the sources it finds the exceptions, each of which is argued where it is made.
     command = [sys.executable, "-m", "checkov.main", "--framework", "terraform_plan", "--skip-download", "--compact"]
     command += ["--quiet", "--repo-root-for-plan-enrichment", str(ROOT), "--file"]
-    command += [str(grid.plan) for grid in grids.values()]
+    command += [str(grid.plan)]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
     assert ended.returncode == 0 and "Failed checks: 0" in ended.stdout, ended.stdout + ended.stderr
 
@@ -179,9 +185,8 @@ DATA |= {f"aws_s3_bucket_{part}" for part in ["lifecycle_configuration", "owners
 DATA |= {f"aws_s3_bucket_{part}" for part in ["public_access_block", "server_side_encryption_configuration"]}
 
 
-@pytest.mark.parametrize("name", GRIDS)
-def test_nothing_is_left_but_what_is_to_stay(grids: dict[str, Grid], name: str) -> None:
-    grid, keeps = grids[name], name == "examples/production"
+def test_nothing_is_left_but_what_is_to_stay(grid: Grid) -> None:
+    keeps = grid.is_production
     assert grid.kept == (DATA if keeps else set()), grid.destroyed
     assert grid.left == ({"bucket", "file system", "key", "volume"} if keeps else set())
     assert ("these stay, since keep_data is set" in grid.destroyed) == keeps

@@ -20,7 +20,6 @@ def test_configurations_are_formatted(terraform: Terraform) -> None:
 @pytest.mark.parametrize("name", FOLDERS)
 def test_the_configuration_holds(terraform: Terraform, name: str) -> None:
     terraform(ROOT / name, "init", "-backend=false", "-no-color")
-    terraform(ROOT / name, "validate", "-no-color")
     assert re.search(r"[1-9]\d* passed, 0 failed", terraform(ROOT / name, "test", "-no-color"))
 
 

@@ -25,8 +25,13 @@ run "each_slot_has_one_machine_in_its_zone" {
   command = plan
 
   assert {
-    condition     = alltrue([for slot, group in aws_autoscaling_group.slot : group.min_size == 1 && group.max_size == 1 && group.availability_zones == toset([var.slots[slot].zone])])
+    condition     = alltrue([for slot, group in aws_autoscaling_group.slot : group.desired_capacity == 1 && group.max_size == 1 && group.availability_zones == toset([var.slots[slot].zone])])
     error_message = "One group of one in each zone."
+  }
+
+  assert {
+    condition     = alltrue([for group in aws_autoscaling_group.slot : group.wait_for_capacity_timeout != "0"])
+    error_message = "A failed launch fails the apply."
   }
 
   assert {

@@ -18,8 +18,8 @@ run "machines_have_no_public_address" {
   }
 
   assert {
-    condition     = length(aws_nat_gateway.this) == 1 && length(aws_flow_log.this) == 0
-    error_message = "What costs money is there when it is asked for."
+    condition     = length(aws_nat_gateway.this) == 3 && length(aws_flow_log.this) == 0
+    error_message = "No zone depends on another, and connections are logged only on request."
   }
 
   assert {
@@ -28,17 +28,17 @@ run "machines_have_no_public_address" {
   }
 }
 
-run "no_zone_depends_on_another" {
+run "one_nat_gateway_is_cheaper" {
   command = plan
 
   variables {
-    nat            = "each"
+    nat            = "one"
     flow_logs_days = 30
   }
 
   assert {
-    condition     = length(aws_nat_gateway.this) == 3 && aws_flow_log.this[0].traffic_type == "ALL"
-    error_message = "A NAT gateway for each zone, and a log of connections."
+    condition     = length(aws_nat_gateway.this) == 1 && aws_flow_log.this[0].traffic_type == "ALL"
+    error_message = "One NAT gateway, and a log of connections."
   }
 }
 

@@ -1,0 +1,77 @@
+# Every policy of the modules, with every optional statement, for the check against the Service Authorization Reference.
+
+terraform {
+  required_providers {
+    aws = { source = "hashicorp/aws" }
+  }
+}
+
+provider "aws" {
+  region = "eu-central-1"
+}
+
+locals {
+  boundary = "arn:aws:iam::123456789012:policy/boundary"
+}
+
+module "storage" {
+  source = "../../modules/storage"
+
+  name        = "lab"
+  data_only   = true
+  file_system = { access_points = { shared = { path = "/shared", uid = 1000, gid = 1000 } } }
+}
+
+module "network" {
+  source = "../../modules/network"
+
+  name                 = "lab"
+  zones                = ["eu-central-1a", "eu-central-1b"]
+  nat                  = "one"
+  flow_logs_days       = 1
+  kms_key_arn          = module.storage.kms_key_arn
+  permissions_boundary = local.boundary
+}
+
+module "security" {
+  source = "../../modules/security"
+
+  name                 = "lab"
+  config               = true
+  kms_key_arn          = module.storage.kms_key_arn
+  permissions_boundary = local.boundary
+}
+
+module "events" {
+  source = "../../modules/events"
+
+  name                 = "lab"
+  routes               = { sqs = true, sns = true, kinesis = true, dynamodb = true }
+  permissions_boundary = local.boundary
+}
+
+module "iam" {
+  source = "../../modules/iam"
+
+  name                 = "lab"
+  slots                = ["c1"]
+  bucket_arn           = module.storage.bucket_arn
+  kms_key_arn          = module.storage.kms_key_arn
+  event_bus_arn        = module.events.event_bus_arn
+  traces               = true
+  permissions_boundary = local.boundary
+  data                 = { read = ["reference/"], write = ["results/{owner}/"], kms_key_arns = [] }
+  pools = {
+    cpu = {
+      read             = ["reference/"]
+      write            = ["results/"]
+      kms_key_arns     = [module.storage.kms_key_arn]
+      secrets          = ["/lab/db"]
+      ecr_repositories = [{ account = "123456789012", region = "eu-central-1", name = "tools/*" }]
+      metrics_mode     = true
+      own_volume       = true
+      task_logs        = true
+      access_point     = { file_system_arn = module.storage.file_system.arn, arn = module.storage.file_system.access_points["shared"].arn }
+    }
+  }
+}

@@ -1,0 +1,147 @@
+"""The root module over a grid's life: stock images, upgrades, and removal with and without its data."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+import re
+import subprocess
+import sys
+
+import pytest
+from emulator import REGION, REPOSITORY, ZONES, inventory, systems_manager
+from terraform_cli import Root
+
+if sys.version_info >= (3, 11):
+    import tomllib
+else:
+    import tomli as tomllib
+
+#: A release whose deployments these modules must take over.
+RELEASED = "1d01e218"
+POOLS = {
+    "cpu": {"instance_types": ["m7i.xlarge", "m6i.xlarge"], "max_size": 9, "min_size": 1, "spot": True, "scratch_gib": 9},
+    "gpu": {
+        "instance_types": ["g5.xlarge"],
+        "max_size": 2,
+        "root": {"gib": 8},
+        "labels": {"team": "ml"},
+        "ecr_repositories": ["tools/*=queue:ml"],
+    },
+}
+DATA = {"bucket", "file system", "key", "volume"}
+
+
+def stock(terraform, home, **inputs):
+    (home / "release.tar.gz").write_text("one")
+    stock = {"region": REGION, "image": None, "release": str(home / "release.tar.gz"), "pools": POOLS}
+    return Root(terraform, ".", home, stock | inputs)
+
+
+def resources(root, kind):
+    found = [one["attributes"] for each in root.read_state() if each["type"] == kind for one in each["instances"]]
+    return {one["name"]: one for one in found}
+
+
+def create_volume(aws, key, value):
+    tags = [{"ResourceType": "volume", "Tags": [{"Key": key, "Value": value}]}]
+    return aws.client("ec2").create_volume(AvailabilityZone=ZONES[1], Size=9, TagSpecifications=tags)["VolumeId"]
+
+
+@pytest.mark.soak
+def test_a_grid_from_a_release_is_upgraded_paused_resumed_and_removed(terraform, aws, tmp_path, monkeypatch):
+    aws.groups.skips_hooks = True
+    others = create_volume(aws, "millgrid:slot", "lab-2/c1")
+    empty, root = inventory.take(aws), stock(terraform, tmp_path, allow=["203.0.113.7/24"], shared_files={})
+    root.run("apply")
+    templates = resources(root, "aws_launch_template")
+    check_boot(templates, tmp_path)
+    check_pools(resources(root, "aws_ssm_parameter"))
+    assert {name: one["internal"] for name, one in resources(root, "aws_lb").items()} == {"lab-grid": True, "lab-public": False}
+    assert all(one["proxy_protocol_v2"] for one in resources(root, "aws_lb_target_group").values())
+
+    # A new image from AWS changes nothing until the release does, and the old release stays for machines that boot.
+    newer, parameters = templates["lab-gpu"]["image_id"], systems_manager.PUBLIC_PARAMETERS
+    monkeypatch.setitem(parameters, "/aws/service/ami-amazon-linux-latest/al2023-ami-kernel-6.1-x86_64", newer)
+    assert "No changes" in (plan := root.run("plan")), plan
+    (tmp_path / "release.tar.gz").write_text("two")
+    instances = set(aws.instances)
+    root.run("apply")
+    upgraded = resources(root, "aws_launch_template")["lab-c1"]
+    assert upgraded["image_id"] == newer and set(aws.instances) == instances
+    assert [fetch(aws, one) for one in [templates["lab-c1"], upgraded]] == [b"one", b"two"]
+
+    create_volume(aws, "millgrid:slot", "lab/c1")
+    create_volume(aws, "millgrid:pool", "lab/cpu")
+    root.run("apply", "-var=data_only=true")
+    kept = inventory.take(aws) - empty
+    assert {kind for kind, _ in kept} == DATA
+    root.run("apply")
+    assert kept < inventory.take(aws) and len(resources(root, "aws_autoscaling_group")) == 5
+
+    for command in ["apply", "destroy"]:
+        assert "delete-volumes.sh" not in root.run(command, "-var=data_only=true", "-var=delete_volumes=true")
+    assert inventory.take(aws) == empty and ("volume", others) in empty
+
+
+def script(template):
+    return base64.b64decode(template["user_data"]).decode()
+
+
+def fetch(aws, template):
+    """The release that a machine would download and accept."""
+    found = re.search(r"--bucket '(.+)' --key '(.+)' \\\s+--version-id='(.+?)'", script(template))
+    release = aws.client("s3").get_object(Bucket=found[1], Key=found[2], VersionId=found[3])["Body"].read()
+    assert f"'{hashlib.sha256(release).hexdigest()}  release.tar.gz'" in script(template)
+    return release
+
+
+def check_boot(templates, home):
+    images = {name: one["image_id"] for name, one in templates.items()}
+    assert images["lab-c1"] == images["lab-cpu"] != images["lab-gpu"]
+    assert templates["lab-gpu"]["block_device_mappings"][0]["ebs"][0]["volume_size"] > 8
+    told = {}
+    for name, template in templates.items():
+        (home / "user-data.sh").write_text(script(template))
+        subprocess.run(["shellcheck", home / "user-data.sh"], check=True)
+        told[name] = tomllib.loads(re.split("'?MILLGRID_USER_DATA'?\n", script(template))[1])
+        assert ("install-python.sh" in script(template)) == (told[name]["role"] == "worker")
+    assert told["lab-c1"]["config"]["declared_pools"] == "ssm:/lab/pools" and "aws_role" not in told["lab-c1"]["config"]
+    assert told["lab-cpu"]["scratch"]["tags"] == {"millgrid:pool": "lab/cpu"}
+    assert told["lab-gpu"]["config"]["ecr_repositories"] == [f"123456789012.dkr.ecr.{REGION}.amazonaws.com/tools/*=queue:ml"]
+
+
+def check_pools(parameters):
+    cpu, gpu = (json.loads(parameters[f"/lab/pools/{name}"]["insecure_value"]) for name in POOLS)
+    assert (cpu["groups"], cpu["min"], cpu["max"]) == (["lab-cpu"], 1, 9) and cpu["role"].endswith("/lab-worker-cpu")
+    assert cpu["expected_labels"] == {"architecture": "x86_64", "lifecycle": "spot"}
+    assert gpu["machine"] == {"cpus": 4, "memory_mib": 16384, "gpus": 1}
+    assert (gpu["labels"], gpu["expected_labels"]["gpu_model"]) == ({"team": "ml"}, "a10g")
+
+
+@pytest.mark.soak
+def test_a_launch_over_the_quota_fails_the_apply(terraform, aws, tmp_path):
+    aws.quotas.set_vcpus(5)
+    assert "vCPU" in stock(terraform, tmp_path).run("apply", succeeds=False)
+
+
+@pytest.mark.soak
+def test_a_release_for_another_architecture_is_refused(terraform, aws, tmp_path):
+    refusal = stock(terraform, tmp_path, architecture="arm64").run("plan", succeeds=False)
+    assert "is for arm64, but these instance types are not: m7i.xlarge, m6i.xlarge, g5.xlarge." in " ".join(refusal.split())
+
+
+@pytest.mark.soak
+def test_a_deployment_of_the_last_release_loses_nothing(terraform, aws, tmp_path):
+    archive = subprocess.run(["git", "-C", REPOSITORY, "archive", f"{RELEASED}:terraform"], capture_output=True, check=False)
+    if archive.returncode != 0:
+        pytest.skip(f"the clone lacks the commit {RELEASED}")
+    subprocess.run(["tar", "--extract", "--directory", tmp_path], input=archive.stdout, check=True)
+    root, released = Root(terraform, "examples/production", tmp_path, {"emails": []}), f"-chdir={tmp_path}/examples/production"
+    terraform(root.folder, released, "init")
+    given = [f"-state={root.state}", f"-var-file={tmp_path}/inputs.tfvars.json"]
+    terraform(root.folder, released, "apply", "-auto-approve", *given)
+    instances = set(aws.instances)
+    assert re.search(r"Resources: \d+ added, \d+ changed, 0 destroyed", applied := root.run("apply")), applied
+    assert set(aws.instances) == instances
