@@ -18,6 +18,7 @@ from .faults import Faults
 from .groups import TERMINATING, Groups
 from .instances import Instance
 from .isolation import is_isolated
+from .optional_services import GuardDuty, SecurityHub, StepFunctions
 from .permissions import Permissions
 from .quotas import Quotas
 from .server import Server
@@ -40,8 +41,11 @@ class Cloud:
             "cloudwatch": self.quotas,
             "ec2": self.ec2,
             "efs": Efs(),
+            "guardduty": GuardDuty(),
+            "securityhub": SecurityHub(),
             "service-quotas": self.quotas,
             "ssm": self.ssm,
+            "stepfunctions": StepFunctions(),
         }
         #: Every call so far, including those that failed.
         self.calls: list[Call] = []

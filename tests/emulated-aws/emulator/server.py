@@ -65,4 +65,4 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(b"" if self.command == "HEAD" else response.body)
 
-    do_DELETE = do_GET = do_HEAD = do_POST = do_PUT = respond
+    do_DELETE = do_GET = do_HEAD = do_POST = do_PATCH = do_PUT = respond
