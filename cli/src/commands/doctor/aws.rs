@@ -6,7 +6,7 @@ use std::{env, error::Error, fs};
 
 use aws_config::{imds, provider_config::ProviderConfig};
 use aws_sdk_sts::config::ProvideCredentials;
-use millgrid_aws::{Access, CallError, root_cause};
+use millgrid_aws::{Access, CallError, configured_endpoint, root_cause};
 use tokio::time::timeout;
 
 use super::PATIENCE;
@@ -19,9 +19,11 @@ const NETWORK: &str = "check the network path to AWS: NAT gateway or VPC endpoin
 
 /// One finding for each of the three. Below `prefix` an object is written, read and deleted.
 pub async fn findings(context: &Context, prefix: Option<Location>) -> [Finding; 3] {
-    let mut named = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"].into_iter().flat_map(env::var);
+    // Any region will do to read the endpoint, and with one the metadata service isn't asked.
+    let shared = millgrid_aws::load(Access { region: Some("us-east-1".to_owned()), ..Access::default() }).await;
     // The keys of another service must not be shown to AWS.
-    let is_aws = !context.config.dev && named.next().is_none_or(|url| url.contains(".amazonaws.com"));
+    let is_aws =
+        !context.config.dev && configured_endpoint(&shared, "S3").is_none_or(|url| url.contains(".amazonaws.com"));
     let applies = |variable| is_aws || env::var_os(variable).is_some();
     let (metadata, identity, s3) = tokio::join!(
         timeout(PATIENCE * 3, metadata(applies(IMDS_VARIABLE))),
