@@ -3,9 +3,10 @@
 set -euo pipefail
 
 # A provisioner can't use the provider's credentials. With those of another account, it would delete another grid's volumes.
-account=$(aws sts get-caller-identity --query Account --output text) || account=none
-if [ "$account" != "$ACCOUNT" ]; then
-  echo "cannot delete the volumes of $SLOTS: the AWS CLI's account is $account, and the grid's is ${ACCOUNT:-unknown until the next apply};" \
+# $ACCOUNT is empty if the state is older than this check.
+actual=$(aws sts get-caller-identity --query Account --output text) || actual=none
+if [ "$actual" != "${ACCOUNT:-$actual}" ]; then
+  echo "cannot delete the volumes of $SLOTS: the AWS CLI's account is $actual, and the grid's is $ACCOUNT;" \
     "set AWS_PROFILE, or destroy with delete_volumes, which needs no CLI (terraform/README.md)" >&2
   exit 1
 fi
