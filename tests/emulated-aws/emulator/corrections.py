@@ -9,6 +9,7 @@ from typing import Any
 import xmltodict
 from moto.ec2.models.instances import Instance
 from moto.ec2.models.launch_templates import LaunchTemplateBackend
+from moto.ec2.models.nat_gateways import NatGatewayBackend
 from moto.ec2.models.security_groups import SecurityGroupRule
 from moto.iam.access_control import PermissionResult
 from moto.route53.responses import Route53
@@ -29,9 +30,19 @@ def wraps(owner: type, name: str) -> Callable[[Callable[..., Any]], None]:
 @wraps(Instance, "terminate")
 def release_interfaces(terminate: Callable[..., Any], instance: Any) -> Any:
     state = terminate(instance)
-    for interface in list(instance.nics.values()):
+    interfaces = dict(instance.nics)
+    for interface in interfaces.values():
         instance.detach_eni(interface)
+    # Moto can't describe an instance without them.
+    instance.nics = interfaces
     return state
+
+
+@wraps(NatGatewayBackend, "delete_nat_gateway")
+def delete_the_interface_of_a_gateway(delete: Callable[..., Any], backend: Any, *arguments: Any, **named: Any) -> Any:
+    gateway = delete(backend, *arguments, **named)
+    backend.enis.pop(gateway._eni.id, None)
+    return gateway
 
 
 @wraps(LaunchTemplateBackend, "create_launch_template")
