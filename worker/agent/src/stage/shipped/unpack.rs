@@ -190,8 +190,11 @@ mod tests {
 
     use super::*;
 
-    /// Unpacks entries of a type, a name, and a content or a target. The names are not checked when they are written.
-    fn extract(root: &Path, entries: &[(EntryType, &str, &str)]) -> io::Result<()> {
+    /// A type, a name, and a content or a target.
+    type Entry<'a> = (EntryType, &'a str, &'a str);
+
+    /// Unpacks entries whose names are not checked when they are written.
+    fn extract(root: &Path, entries: &[Entry<'_>]) -> io::Result<()> {
         let mut tar = tar::Builder::new(Vec::new());
         for (kind, name, text) in entries {
             let is_link = matches!(kind, EntryType::Symlink | EntryType::Link);
@@ -233,7 +236,7 @@ mod tests {
         let (kept, endless) = (outside.path().join("kept"), "x".repeat(5_000));
         fs::write(&kept, "kept").unwrap();
         let absolute = kept.to_str().unwrap();
-        let cases: [(&[(EntryType, &str, &str)], bool); 8] = [
+        let cases: [(&[Entry<'_>], bool); 8] = [
             (&[(Regular, "../kept", "x")], false),
             (&[(Regular, absolute, "x")], false),
             (&[(Symlink, "up", ".."), (Regular, "up/kept", "x")], false),
