@@ -51,6 +51,7 @@ pub struct Sheet {
     records: Records,
     header: StringRecord,
     is_section: bool,
+    is_before_rows: bool,
     /// The columns in which `0,5` may be a number that is written with a decimal comma.
     doubtful: Vec<usize>,
     /// Notes for the user; the first of each kind.
@@ -82,7 +83,7 @@ impl Sheet {
         };
         if layout.has_title {
             let note = format!("{}:{line} is read as the header, and the lines above it are skipped", origin.name);
-            notes.insert("title", note + "; `--header-row` chooses another");
+            notes.insert("title", note);
         }
         let columns = columns(&origin, &records, (line, &header), wanted)?;
         let is_wanted = |name: &String| wanted.is_empty() || wanted.contains(&name.as_str());
@@ -90,7 +91,7 @@ impl Sheet {
         let doubtful =
             (0..columns.len()).filter(|at| may_differ && columns[*at].as_ref().is_some_and(is_wanted)).collect();
         let is_section = layout.is_section || form.header_row.is_some();
-        Ok(Self { columns, origin, records, header, is_section, doubtful, notes })
+        Ok(Self { columns, origin, records, header, is_section, is_before_rows: true, doubtful, notes })
     }
 
     /// Reads the next row, and returns the line on which it begins; `None` behind the last.
@@ -123,6 +124,11 @@ impl Sheet {
         self.notes.into_values().collect()
     }
 
+    /// The part of a hint that names the options of `--each-csv`, which other tables don't have.
+    fn option_hint(&self, words: &str) -> String {
+        if self.origin.option == "each-csv" { format!("; {words}") } else { String::new() }
+    }
+
     fn note(&mut self, kind: &'static str, line: u64, words: &str) {
         self.notes.entry(kind).or_insert_with(|| format!("{}:{line}: {words}", self.origin.name));
     }
@@ -141,9 +147,16 @@ impl Sheet {
                 .origin
                 .wrong(line, &format!("`{}` looks like a number with a decimal comma", &record[at]))
                 .excerpt(self.records.marked(line, record, at))
-                .hint("save the table with decimal points, or pass its values as they are with `--delimiter ';'`"));
+                .hint(format!(
+                    "save the table with decimal points{}",
+                    self.option_hint("`--delimiter ';'` keeps the values as they are")
+                )));
         }
-        let is_unit = |field: &str| field.starts_with(['(', '[']) && field.ends_with([')', ']']) && field.len() < 12;
+        let is_unit =
+            |field: &str| matches!(field, "" | "-") || (field.starts_with(['(', '[']) && field.ends_with([')', ']']));
+        let has_units =
+            record.iter().all(is_unit) || (record[0].is_empty() && !record.as_slice().contains(char::is_numeric));
+        let is_first = std::mem::take(&mut self.is_before_rows);
         if layout::is_comment(record) {
             self.note(
                 "comment",
@@ -152,7 +165,7 @@ impl Sheet {
             );
         } else if ["total", "totals", "sum", "grand total"].iter().any(|word| record[0].eq_ignore_ascii_case(word)) {
             self.note("total", line, "this looks like a row of totals, and is read as data");
-        } else if width > 1 && record.iter().all(|field| field.is_empty() || is_unit(field)) {
+        } else if is_first && width > 1 && has_units {
             self.note("units", line, "this looks like a row of units, and is read as data");
         }
         if record.iter().any(|field| field.contains(['\u{a0}', '\u{200b}', '\u{202f}', '\u{feff}'])) {
@@ -172,9 +185,10 @@ impl Sheet {
         }
         wrong.hint(match self.columns.iter().skip(fields).flatten().next() {
             Some(missing) => format!("the field for `{missing}` is missing; an empty field still needs its delimiter"),
-            None => "put double quotes around a field that contains the delimiter; if the header or the delimiter is \
-                     another, give `--header-row` or `--delimiter`"
-                .to_owned(),
+            None => {
+                let options = self.option_hint("`--header-row` and `--delimiter` override what was detected");
+                format!("put double quotes around a field that contains the delimiter{options}")
+            }
         })
     }
 }

@@ -46,7 +46,7 @@ fn every_form_of_a_table_gives_the_same_rows() {
 #[test]
 fn a_workbook_gives_the_sheet_with_the_wanted_columns() {
     let (rows, notes) = read(include_bytes!("samples.xlsx"), Form::default(), &["sample"]).unwrap();
-    assert_eq!(rows, "sample|dose|day|ok / A1|0.3|2024-03-01|TRUE / 007|12|2024-03-02T08:30:00|FALSE");
+    assert_eq!(rows, "sample|dose|day|ok / A1|0.3|2024-03-01|TRUE / 007|12|2024-03-02 08:30:00|FALSE");
     assert_eq!(notes[0], "`f` has 2 sheets; only `Samples` is read");
     assert!(read(b"PK\x03\x04broken", Form::default(), &[]).unwrap_err().contains("not a workbook"));
 }
@@ -97,6 +97,7 @@ fn a_guess_and_a_doubtful_row_get_a_note() {
         ("a,b\n1,2\n#3,4\n", "f:3: a row that begins with `#`"),
         ("a,b\nx,2\nTotal,2\n", "f:3: this looks like a row of totals"),
         ("a,b\n,(kg)\nx,2\n", "f:2: this looks like a row of units"),
+        ("a,b\n,kg\nx,2\n", "f:2: this looks like a row of units"),
         ("a,b\nx\u{a0},2\n", "f:2: a value has a no-break"),
     ] {
         let (_, notes) = read(content, Form::default(), &[]).unwrap();

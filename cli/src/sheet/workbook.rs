@@ -87,7 +87,7 @@ fn text(value: &Data) -> Option<String> {
         Data::DateTime(time) => match time.to_ymd_hms_milli() {
             (year, month, day, 0, 0, 0, _) => format!("{year}-{month:02}-{day:02}"),
             (year, month, day, hour, minute, second, _) => {
-                format!("{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}")
+                format!("{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}")
             }
         },
         other => other.to_string().trim().to_owned(),
