@@ -92,12 +92,16 @@ class Deployment:
     def delivered(self, route):
         rule = self.rule(route)
         bus, pattern = self.find("aws_cloudwatch_event_bus", name=rule["event_bus_name"]), rule["event_pattern"]
-        return [one for one in self.events if one["bus"] == bus["arn"] and EventPattern.load(pattern).matches_event(one)]
+        return [
+            one for one in self.events if one["bus"] == bus["arn"] and EventPattern.load(pattern).matches_event(one)
+        ]
 
     def role_allows(self, arn, service, action, resource):
         role = self.find("aws_iam_role", arn=arn)
         assumed = allows(role["assume_role_policy"], service, "sts:AssumeRole", None, {"aws:SourceAccount": ACCOUNT})
-        return assumed and allows(self.find("aws_iam_role_policy", role=role["name"])["policy"], None, action, resource, {})
+        return assumed and allows(
+            self.find("aws_iam_role_policy", role=role["name"])["policy"], None, action, resource, {}
+        )
 
 
 def allows(policy, service, action, resource, keys):
@@ -106,7 +110,11 @@ def allows(policy, service, action, resource, keys):
         one.get("Principal") == (service and {"Service": f"{service}.amazonaws.com"})
         and any(fnmatchcase(action, pattern) for pattern in listed(one["Action"]))
         and one.get("Resource") in (resource, "*")
-        and all(keys.get(key) in listed(values) for test in one.get("Condition", {}).values() for key, values in test.items())
+        and all(
+            keys.get(key) in listed(values)
+            for test in one.get("Condition", {}).values()
+            for key, values in test.items()
+        )
         for one in json.loads(policy)["Statement"]
     )
 
@@ -144,7 +152,10 @@ def test_eventbridge_may_deliver(deployment):
     assert all(allows(key["policy"], "events", action, "*", {}) for action in ["kms:Decrypt", "kms:GenerateDataKey"])
     assert deployment.role_allows(kinesis["role_arn"], "events", "kinesis:PutRecord", kinesis["arn"])
     assert deployment.role_allows(dynamodb["role_arn"], "events", "states:StartExecution", dynamodb["arn"])
-    machine, table = deployment.find("aws_sfn_state_machine", arn=dynamodb["arn"]), deployment.find("aws_dynamodb_table")
+    machine, table = (
+        deployment.find("aws_sfn_state_machine", arn=dynamodb["arn"]),
+        deployment.find("aws_dynamodb_table"),
+    )
     assert deployment.role_allows(machine["role_arn"], "states", "dynamodb:PutItem", table["arn"])
 
 
@@ -155,7 +166,9 @@ def test_the_table_gets_one_item_for_each_job_also_from_duplicates(deployment):
     dynamodb.create_table(
         TableName=table["name"],
         BillingMode=table["billing_mode"],
-        AttributeDefinitions=[{"AttributeName": one["name"], "AttributeType": one["type"]} for one in table["attribute"]],
+        AttributeDefinitions=[
+            {"AttributeName": one["name"], "AttributeType": one["type"]} for one in table["attribute"]
+        ],
         KeySchema=[{"AttributeName": table[f"{kind}_key"], "KeyType": kind.upper()} for kind in ["hash", "range"]],
     )
     made = steps.create_state_machine(name="record", definition=machine["definition"], roleArn=machine["role_arn"])
@@ -167,6 +180,12 @@ def test_the_table_gets_one_item_for_each_job_also_from_duplicates(deployment):
         assert steps.describe_execution(executionArn=arn)["status"] == "SUCCEEDED"
 
     items = sorted(dynamodb.scan(TableName=table["name"])["Items"], key=lambda item: item["job"]["N"])
-    assert [(one["job"]["N"], one["state"]["S"]) for one in items] == [("1", "succeeded"), ("2", "failed"), ("3", "cancelled")]
+    assert [(one["job"]["N"], one["state"]["S"]) for one in items] == [
+        ("1", "succeeded"),
+        ("2", "failed"),
+        ("3", "cancelled"),
+    ]
     assert items[0]["name"]["S"] == NAME
-    assert [json.loads(one["detail"]["S"]) for one in items] == sorted((one["detail"] for one in events), key=lambda one: one["job"])
+    assert [json.loads(one["detail"]["S"]) for one in items] == sorted(
+        (one["detail"] for one in events), key=lambda one: one["job"]
+    )

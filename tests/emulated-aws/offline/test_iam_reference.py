@@ -67,7 +67,9 @@ def problems(statement: dict[str, Any]) -> Iterator[str]:
     for written in listed(statement["Action"]):
         service, _, pattern = written.lower().partition(":")
         known = REFERENCE.actions.get_actions_for_service(service) if REFERENCE.services.service_exists(service) else []
-        actions = [REFERENCE.actions.get_action_details(service, name) for name in known if fnmatchcase(name.lower(), pattern)]
+        actions = [
+            REFERENCE.actions.get_action_details(service, name) for name in known if fnmatchcase(name.lower(), pattern)
+        ]
         taken = {(one["name"], arn): resource_types(service, one, arn) for one in actions for arn in resources}
         used |= {arn for (_, arn), kinds in taken.items() if kinds}
         if not actions:

@@ -21,7 +21,13 @@ else:
 #: A release whose deployments these modules must take over.
 RELEASED = "1d01e218"
 POOLS = {
-    "cpu": {"instance_types": ["m7i.xlarge", "m6i.xlarge"], "max_size": 9, "min_size": 1, "spot": True, "scratch_gib": 9},
+    "cpu": {
+        "instance_types": ["m7i.xlarge", "m6i.xlarge"],
+        "max_size": 9,
+        "min_size": 1,
+        "spot": True,
+        "scratch_gib": 9,
+    },
     "gpu": {
         "instance_types": ["g5.xlarge"],
         "max_size": 2,
@@ -58,7 +64,10 @@ def test_a_grid_from_a_release_is_upgraded_paused_resumed_and_removed(terraform,
     templates = resources(root, "aws_launch_template")
     check_boot(templates, tmp_path)
     check_pools(resources(root, "aws_ssm_parameter"))
-    assert {name: one["internal"] for name, one in resources(root, "aws_lb").items()} == {"lab-grid": True, "lab-public": False}
+    assert {name: one["internal"] for name, one in resources(root, "aws_lb").items()} == {
+        "lab-grid": True,
+        "lab-public": False,
+    }
     assert all(one["proxy_protocol_v2"] for one in resources(root, "aws_lb_target_group").values())
 
     # A new image from AWS changes nothing until the release does, and the old release stays for machines that boot.
@@ -109,7 +118,9 @@ def check_boot(templates, home):
         assert ("install-python.sh" in script(template)) == (told[name]["role"] == "worker")
     assert told["lab-c1"]["config"]["declared_pools"] == "ssm:/lab/pools" and "aws_role" not in told["lab-c1"]["config"]
     assert told["lab-cpu"]["scratch"]["tags"] == {"millgrid:pool": "lab/cpu"}
-    assert told["lab-gpu"]["config"]["ecr_repositories"] == [f"123456789012.dkr.ecr.{REGION}.amazonaws.com/tools/*=queue:ml"]
+    assert told["lab-gpu"]["config"]["ecr_repositories"] == [
+        f"123456789012.dkr.ecr.{REGION}.amazonaws.com/tools/*=queue:ml"
+    ]
 
 
 def check_pools(parameters):
@@ -129,16 +140,23 @@ def test_a_launch_over_the_quota_fails_the_apply(terraform, aws, tmp_path):
 @pytest.mark.soak
 def test_a_release_for_another_architecture_is_refused(terraform, aws, tmp_path):
     refusal = stock(terraform, tmp_path, architecture="arm64").run("plan", succeeds=False)
-    assert "is for arm64, but these instance types are not: m7i.xlarge, m6i.xlarge, g5.xlarge." in " ".join(refusal.split())
+    assert "is for arm64, but these instance types are not: m7i.xlarge, m6i.xlarge, g5.xlarge." in " ".join(
+        refusal.split()
+    )
 
 
 @pytest.mark.soak
 def test_a_deployment_of_the_last_release_loses_nothing(terraform, aws, tmp_path):
-    archive = subprocess.run(["git", "-C", REPOSITORY, "archive", f"{RELEASED}:terraform"], capture_output=True, check=False)
+    archive = subprocess.run(
+        ["git", "-C", REPOSITORY, "archive", f"{RELEASED}:terraform"], capture_output=True, check=False
+    )
     if archive.returncode != 0:
         pytest.skip(f"the clone lacks the commit {RELEASED}")
     subprocess.run(["tar", "--extract", "--directory", tmp_path], input=archive.stdout, check=True)
-    root, released = Root(terraform, "examples/production", tmp_path, {"emails": []}), f"-chdir={tmp_path}/examples/production"
+    root, released = (
+        Root(terraform, "examples/production", tmp_path, {"emails": []}),
+        f"-chdir={tmp_path}/examples/production",
+    )
     terraform(root.folder, released, "init")
     given = [f"-state={root.state}", f"-var-file={tmp_path}/inputs.tfvars.json"]
     terraform(root.folder, released, "apply", "-auto-approve", *given)
