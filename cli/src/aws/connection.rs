@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use proto::v1::{ClusterStatus, GetClusterStatusRequest, MemberStatus};
-use tokio::sync::OnceCell;
+use proto::v1::{ClusterStatus, CreateBackupRequest, GetClusterStatusRequest, MemberStatus};
+use tokio::{sync::OnceCell, time::Instant};
 
 use super::{
     certificates,
@@ -17,6 +17,7 @@ use crate::{
 
 /// The timeout of a call. Callers poll, so it is short.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(300);
 /// A coordinator has caught up when it is at most this many log entries behind.
 const MAX_LAG_ENTRIES: u64 = 1_000;
 
@@ -41,6 +42,22 @@ impl Connection {
         Ok(Self { endpoint, files: certificates::admin_files(state), grid: OnceCell::new() })
     }
 
+    /// As [`Self::new`], but through the tunnel if the public load balancer doesn't answer, as when the user's address is
+    /// no longer allowed. Fails unless the grid answers.
+    pub async fn any(state: &StateDirectory, record: &Record, outputs: &Outputs) -> Result<Self, Failure> {
+        let usual = Self::new(state, record, outputs)?;
+        let Err(failure) = usual.status().await else { return Ok(usual) };
+        if outputs.public_endpoint.is_none() {
+            return Err(failure);
+        }
+        let tunnelled = Self::new(state, record, &Outputs::default())?;
+        match tunnelled.status().await {
+            Ok(_) => Ok(tunnelled),
+            Err(second) => Err(Failure::unavailable(format!("{failure}; {second}"))
+                .hint("connect from a network in `--allow`, or install the Session Manager plugin")),
+        }
+    }
+
     /// The grid's client. Fails while no tunnel can be opened.
     pub async fn grid(&self) -> Result<&client::Grid, Failure> {
         let connect = || async {
@@ -52,6 +69,12 @@ impl Connection {
             Ok::<_, Failure>(client::Grid::connect(client::Settings { timeout: CALL_TIMEOUT, ..settings })?)
         };
         self.grid.get_or_try_init(connect).await
+    }
+
+    /// Backs up the grid's state, and returns the backup's URL.
+    pub async fn back_up(&self) -> Result<String, Failure> {
+        let patient = self.grid().await?.until(Instant::now() + BACKUP_TIMEOUT);
+        Ok(patient.cluster().create_backup(CreateBackupRequest {}).await?.url)
     }
 
     /// The state of the coordinators.

@@ -1,6 +1,6 @@
 //! `millgrid aws down`
 
-use proto::v1::{CreateBackupRequest, JobState, ListJobsRequest};
+use proto::v1::{JobState, ListJobsRequest};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -66,8 +66,6 @@ pub async fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
     let account = Account::of(&record).await?;
     terraform.state().wait_until_unlocked(*console).await;
     let outputs = terraform.state().outputs()?;
-    let connection = record.phase.is_live().then(|| Connection::new(state, &record, &outputs));
-    let connection = connection.transpose().unwrap_or_default();
 
     let place = format!("the grid `{name}` in the AWS account {}, {}", account.id, account.region);
     let mut lines = vec![if args.keep_data {
@@ -75,22 +73,22 @@ pub async fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
     } else {
         format!("This permanently deletes {place}, WITH ALL ITS DATA.")
     }];
-    let jobs = match &connection {
-        Some(connection) => Some(unfinished_jobs(connection).await),
-        None => None,
-    };
-    let answers = matches!(jobs, Some(Ok(_)));
-    lines.extend(jobs.into_iter().flat_map(|jobs| {
-        jobs.unwrap_or_else(|failure| vec![format!("Jobs may be running; the grid doesn't answer: {failure}")])
-    }));
+    let mut connection = None;
+    if record.phase.is_live() {
+        let jobs = match Connection::any(state, &record, &outputs).await {
+            Ok(made) => unfinished_jobs(connection.insert(made)).await,
+            Err(failure) => Err(failure),
+        };
+        lines.extend(jobs.unwrap_or_else(|failure| vec![format!("Jobs may be running; can't list them: {failure}")]));
+    }
     lines.push(if args.keep_data { "Data that is kept:" } else { "Data that is deleted:" }.to_owned());
     lines.extend(stored_data(&account, &outputs).await.iter().map(|line| format!("  {line}")));
     console.explain(&lines);
     console.confirm_name(name).await?;
 
     terraform.recover().await?;
-    if let Some(connection) = connection.filter(|_| args.keep_data && answers)
-        && let Err(error) = connection.grid().await?.cluster().create_backup(CreateBackupRequest {}).await
+    if let Some(connection) = connection.filter(|_| args.keep_data)
+        && let Err(error) = connection.back_up().await
     {
         console.warn(&format!("can't make a last backup, but the coordinators' disks keep the state: {error}"));
     }

@@ -35,7 +35,7 @@ const SHORTEST_USUAL_PREFIX: u8 = 8;
 #[derive(Debug, Clone, clap::Args)]
 #[command(before_help = "Examples:
   millgrid aws up lab --region eu-central-1
-  millgrid aws up lab --plan                      # check the account and show the cost; change nothing
+  millgrid aws up lab --plan                      # only check the account and show the cost
   millgrid aws up lab --allow 203.0.113.0/24      # connect directly from your office
   millgrid aws up lab --pool cpu=m7i.xlarge,m6i.xlarge:0..50:spot --pool gpu=g5.xlarge:0..2")]
 pub struct Args {

@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 
-use proto::v1::CreateBackupRequest;
 use serde::Serialize;
 
 use super::{
@@ -72,18 +71,16 @@ pub async fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
 
     let plan = change::plan(&terraform, state, &record.settings, &account).await?;
     let (groups, outputs) = (Groups::new(&account, name), terraform.state().outputs()?);
-    let connection = Connection::new(state, &record, &outputs)?;
+    let connection = Connection::any(state, &record, &outputs).await?;
     if plan.steps() > 0 || Rollout::new(&connection, &groups, &outputs, *timeout).await?.count() > 0 {
-        // Nothing changes in a grid that can't be watched or backed up.
-        let backup = connection.grid().await?.cluster().create_backup(CreateBackupRequest {}).await?;
         let old_pools: Vec<String> = outputs.pool_groups.into_keys().collect();
         let present = groups.describe(&old_pools).await?;
         console.explain(&Summary::new(name, &record.settings, &account, &plan, &present, &old_pools)?.lines());
-        console.say(&format!("The grid's state is backed up in {}", backup.url));
         console.confirm("Replace the coordinators one at a time, and each worker after its tasks?").await?;
+        console.say(&format!("Backed up the grid's state to {}", connection.back_up().await?));
     }
 
-    let connection = change::apply(&terraform, &plan, &mut record, Phase::Upgrading, &account, invocation).await?;
+    change::apply(&terraform, &plan, &mut record, Phase::Upgrading, &account, invocation).await?;
     let outputs = terraform.state().outputs()?;
     let rollout = Rollout::new(&connection, &groups, &outputs, *timeout).await?;
     let step = console.step("Upgrading the coordinators");
