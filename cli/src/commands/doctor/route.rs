@@ -44,7 +44,8 @@ pub async fn balancer(settings: &client::Settings, endpoint: &str) -> Option<Fin
 
 /// Whether connections outlast the silence between two keep-alives; `None` if none can be made.
 pub async fn idle(context: &Context) -> Option<Finding> {
-    let tries = context.config.endpoints.iter().map(|endpoint| async move { Some((lasts(endpoint).await?, endpoint)) });
+    let urls = context.config.endpoints.iter().filter(|endpoint| !endpoint.starts_with(crate::tunnel::SCHEME));
+    let tries = urls.map(|endpoint| async move { Some((lasts(endpoint).await?, endpoint)) });
     let (lasted, endpoint) = join_all(tries).await.into_iter().flatten().min()?;
     let (name, silence) = ("keep-alive", format!("the {} s between two keep-alives", SILENCE.as_secs()));
     if lasted {
