@@ -83,6 +83,7 @@ nav:
       - migrate/hyperqueue.md
   - Deploy:
       - deploy/aws.md
+      - deploy/aws-terraform.md
       - deploy/ec2-machines.md
       - deploy/self-managed.md
       - deploy/authentication.md
@@ -126,6 +127,7 @@ nav:
       - design/history.md
       - design/autoscaling.md
       - design/aws.md
+      - design/aws-up.md
       - design/identity.md
       - design/python-calls.md
       - design/testing.md
