@@ -87,9 +87,9 @@ fn a_short_manifest_of_too_many_entries_is_refused() {
 fn outputs_that_tasks_overwrite_are_counted_from_rules_8_on() {
     let entry = |key: &str| ManifestEntry { key: key.to_owned(), ..ManifestEntry::default() };
     let inline = |keys: [&str; 2]| Manifest { entries: keys.map(entry).into(), ..Manifest::default() };
-    let key_fingerprints = proto::outputs::sample_fingerprints(&[entry("all"), entry("b")]);
+    let key_fingerprints = proto::outputs::sample_fingerprints(&[entry("d"), entry("b")]);
     let stored = Manifest { hash: vec![1; 32].into(), key_fingerprints, ..Manifest::default() };
-    for (rules, expected) in [(7, (0, vec![])), (8, (3, vec![0, 3]))] {
+    for (rules, expected) in [(7, (0, vec![])), (8, (2, vec![1, 3]))] {
         let mut grid = roomy(rules);
         let keys = grid.start("ann", 4);
         let manifests = [inline(["all", "a"]), inline(["own", "b"]), inline(["all", "c"]), stored.clone()];

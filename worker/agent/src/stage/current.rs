@@ -34,6 +34,7 @@ impl Stage {
                 return Ok(completed.etag);
             }
             let is_surely_hidden = match self.head_version(&object, None).await {
+                Ok(current) if current.version_id() == Some(version) => return Ok(completed.etag),
                 // A repeated publication finds the copy that the first one made.
                 Ok(current) if current.metadata().is_some_and(|found| labels.are_in(found)) => {
                     return Ok(current.e_tag.unwrap_or(completed.etag));
