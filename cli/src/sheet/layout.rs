@@ -48,18 +48,23 @@ pub fn find(
     for delimiter in delimiters {
         let mut lines = lines(origin, head, delimiter);
         lines.retain(|(line, _)| *line > 1 || declared.is_none());
-        let section = if is_at_top { None } else { section(origin, &lines, wanted)? };
-        let lines = section.unwrap_or(&lines);
+        let sections = if is_at_top { Vec::new() } else { sections(&lines, wanted) };
+        let lines = sections.first().map_or(&lines[..], |section| &section[1..]);
         let at = if is_at_top { 0 } else { header(lines, wanted) };
         let Some((line, names)) = lines.get(at) else { continue };
         let has_title = lines[..at].iter().any(|(_, record)| !is_comment(record));
-        let layout = Layout { delimiter, line: *line, is_section: section.is_some(), has_title };
+        let layout = match sections[..] {
+            [one, other, ..] => Err(origin
+                .wrong(other[0].0, &format!("both {} and {} could be the table", &one[0].1[0], &other[0].1[0]))
+                .hint(format!("choose one with `--header-row {}` or `--header-row {}`", one[1].0, other[1].0))),
+            _ => Ok(Layout { delimiter, line: *line, is_section: !sections.is_empty(), has_title }),
+        };
         let fitting = lines[at + 1..].iter().filter(|(_, record)| record.len() == names.len()).count();
         let is_even = names.len() > 1 && 2 * fitting >= lines.len() - at - 1;
         ranked.push((Reverse((named(names, wanted), is_even, names.len())), layout));
     }
     let first = Layout { delimiter: delimiter.unwrap_or(b','), line: 1, is_section: false, has_title: false };
-    Ok(ranked.into_iter().min_by_key(|(rank, _)| *rank).map_or(first, |(_, layout)| layout))
+    ranked.into_iter().min_by_key(|(rank, _)| *rank).map_or(Ok(first), |(_, layout)| layout)
 }
 
 /// The first records that aren't empty, as far as they can be read.
@@ -73,10 +78,10 @@ fn lines(origin: &Origin, head: &[u8], delimiter: u8) -> Vec<Line> {
     std::iter::from_fn(next).filter(|(_, record)| filled(record) > 0).take(RECORDS).collect()
 }
 
-/// The lines of the section with the table, if the file begins with one, as Illumina's sample sheets do.
-fn section<'l>(origin: &Origin, lines: &'l [Line], wanted: &[&str]) -> Result<Option<&'l [Line]>, Failure> {
+/// The sections that may be the table, if the file begins with a section, as Illumina's sample sheets do.
+fn sections<'l>(lines: &'l [Line], wanted: &[&str]) -> Vec<&'l [Line]> {
     if lines.first().and_then(|(_, record)| section_name(record)).is_none() {
-        return Ok(None);
+        return Vec::new();
     }
     let sections = lines.chunk_by(|_, (_, next)| section_name(next).is_none());
     let is_data = |name: &str| name.to_ascii_lowercase().ends_with("data");
@@ -84,13 +89,7 @@ fn section<'l>(origin: &Origin, lines: &'l [Line], wanted: &[&str]) -> Result<Op
         sections.filter(|lines| lines.len() > 1 && section_name(&lines[0].1).is_some_and(is_data)).collect();
     let most = tables.iter().map(|lines| named(&lines[1].1, wanted)).max();
     tables.retain(|lines| Some(named(&lines[1].1, wanted)) == most);
-    match tables[..] {
-        [] => Ok(None),
-        [table] => Ok(Some(&table[1..])),
-        [one, other, ..] => Err(origin
-            .wrong(other[0].0, &format!("both {} and {} could be the table", &one[0].1[0], &other[0].1[0]))
-            .hint(format!("choose one with `--header-row {}` or `--header-row {}`", one[1].0, other[1].0))),
-    }
+    tables
 }
 
 /// The position of the header.

@@ -91,6 +91,12 @@ fn what_is_ambiguous_is_refused_until_the_user_decides() {
 }
 
 #[test]
+fn a_header_needs_a_name() {
+    let form = Form { header_row: Some(1), delimiter: Some(b',') };
+    assert!(read(",\n", form, &[]).unwrap_err().contains("f:1: no column has a name"));
+}
+
+#[test]
 fn a_guess_and_a_doubtful_row_get_a_note() {
     for (content, note) in [
         ("Run 5\na,b\n1,2\n", "f:2 is read as the header"),

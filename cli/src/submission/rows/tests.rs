@@ -81,7 +81,6 @@ fn a_mistake_in_a_table_is_told_with_its_place() {
         ("\n\n", "`f` is empty"),
         ("a,b\n", "there is no row"),
         ("a,a\n1,2\n", "f:1: columns 1 and 2 have the same name, `a`"),
-        (",\n", "f:1: no column has a name"),
         ("a,b\n1,2\n1\n", "f:3: 1 field, but the header has 2"),
         ("a,b\n\"1\n\",2\n1,2,3\n", "f:4: 3 fields, but the header has 2"),
         ("a,b\n1,2\n\n\n1\n", "f:5: 1 field, but the header has 2"),
