@@ -75,6 +75,8 @@ struct Known {
     retried: BTreeMap<String, String>,
     /// By group: the reason why its instances fail after their start.
     failing: BTreeMap<String, String>,
+    /// A machine has failed to join since the pool last had a worker.
+    never_joined: bool,
 }
 
 /// A pass over all groups, the cheapest first. It takes several looks where plans are large or groups are many.
@@ -310,9 +312,16 @@ impl Needs {
     }
 
     /// The reason why machines that a pool is starting may not come.
-    pub(super) fn delay(&self, pool: &v1::Pool) -> Option<&String> {
-        let Known { retried, failing, .. } = self.by_name.get(&pool.name)?;
-        pool.groups.iter().find_map(|group| retried.get(&group.name).or(failing.get(&group.name)))
+    pub(super) fn delay(&self, pool: &v1::Pool) -> Option<&str> {
+        let Known { retried, failing, never_joined, .. } = self.by_name.get(&pool.name)?;
+        let of_group = pool.groups.iter().find_map(|group| retried.get(&group.name).or(failing.get(&group.name)));
+        of_group.map(String::as_str).or(never_joined.then_some("an earlier one never joined; see its console output"))
+    }
+
+    /// Retires a machine whose worker hasn't joined in time.
+    pub(super) fn never_joined(&mut self, context: &mut Context, (pool, count): (&str, u32), machine: &str) {
+        self.replace(context, (pool, count), machine, "its worker never joined");
+        self.by_name.entry(pool.to_owned()).or_default().never_joined = true;
     }
 
     /// Retires an unusable machine; a replacement is requested if it is needed.
@@ -344,6 +353,7 @@ impl Needs {
 
     pub(super) fn note_progress(&mut self, now_ms: u64, look: &Look) {
         if let Some(known) = self.by_name.get_mut(&look.name) {
+            known.never_joined &= look.machines.iter().all(|machine| machine.session.is_none());
             known.stuck.note(now_ms, &look.machines, known.lacking > 0 || !known.rests.is_empty());
         }
     }

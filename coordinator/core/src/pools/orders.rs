@@ -147,7 +147,7 @@ impl Orders {
                 let why = "a worker of this pool doesn't say on which machine it is; give it the label `machine`";
                 needs.decide(context, pool, (count, count), why.to_owned());
             } else {
-                needs.replace(context, (pool, count), name, "its worker never joined");
+                needs.never_joined(context, (pool, count), name);
             }
             return false;
         }

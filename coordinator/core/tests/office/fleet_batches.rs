@@ -76,3 +76,13 @@ fn instances_that_fail_after_their_launch_are_explained() {
     answer(&mut office, &list, 1, "", None);
     assert!(!explanation(&mut office).contains("InvalidKMSKey"));
 }
+
+#[test]
+fn the_replacement_of_a_machine_that_never_joined_is_explained() {
+    let mut office = office(1);
+    calls(&mut office, 1, FleetTask::Start);
+    let stop = calls(&mut office, 220, FleetTask::Stop).remove(0);
+    answer(&mut office, &stop, 1, "", None);
+    assert_eq!(calls(&mut office, 2, FleetTask::Start).len(), 1);
+    assert!(explanation(&mut office).contains("an earlier one never joined"));
+}
