@@ -85,8 +85,7 @@ fn remarks_on_outputs(id: u64, job: &Job) -> String {
     let mut remarks = String::new();
     if let Some([one, other]) = extra.overwriting.map(|ordinals| ordinals.map(name)) {
         let count = extra.overwritten_outputs;
-        remarks +=
-            &format!("; {count} of its outputs were overwritten: tasks {one} and {other} published the same key");
+        remarks += &format!("; tasks {one} and {other} published the same key (overwritten outputs: {count})");
     }
     let mut outputs = extra.outputs.iter().take(MAX_SCANNED_OUTPUTS);
     if let Some((ordinal, run)) = outputs.find(|(_, published)| !published.manifest.not_reused.is_empty()) {
