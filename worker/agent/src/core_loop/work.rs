@@ -38,7 +38,9 @@ impl Agent {
         let plan = self.launcher.plan(&task.job);
         let directory = self.spools.directory(key);
         // A fork server and a Python environment both serve many tasks, which therefore need the same user.
-        let is_shared = plan.spec().fork_server.is_some() || plan.spec().python_environment.is_some();
+        // The Python package sets the variable for an `Env`, which the first task builds in that user's home.
+        let has_environment = plan.spec().python_environment.is_some() || plan.spec().env.contains_key("MILLGRID_ENV");
+        let is_shared = plan.spec().fork_server.is_some() || has_environment;
         let room = self.users.as_mut().map(|users| users.room(&task.job.owner, is_shared, &directory)).transpose();
         let user = room.as_ref().ok().and_then(Option::as_ref).map_or(0, TaskUser::user);
         let memo = Memo { resources: Some(task.resources), index: task.index, user, ..Memo::default() };
