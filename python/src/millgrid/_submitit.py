@@ -56,6 +56,8 @@ def converted(parameters: Mapping[str, Any]) -> dict[str, Any]:
             continue
         elif name in _RENAMED:
             options[_RENAMED[name]] = value
+        elif name == "stream_output":
+            raise refuse(given, "submitit's jobs are not streamed", "read `job.stdout()`, or run `millgrid logs -f`")
         elif name in CallOptions.__annotations__:
             options[name] = value
         else:

@@ -158,8 +158,8 @@ class Runner:
             for stream in counted:
                 vars(stream).pop("write", None)
 
-    def counting(self, write: Callable[[Any], int]) -> Callable[[Any], int]:
-        def counted(data: Any) -> int:
+    def counting(self, write: Callable[[Any], Any]) -> Callable[[Any], Any]:
+        def counted(data: Any) -> Any:
             count = write(data)
             self.printed += count or 0
             return count
