@@ -78,6 +78,7 @@ def test_a_worker_that_ends_is_replaced(client: millgrid.DevClient, cluster: Mil
         assert list(cluster.jobs) == ["dask-worker-1"]
 
 
+@pytest.mark.soak
 def test_it_adapts_to_the_work(client: millgrid.DevClient, cluster: MillgridCluster) -> None:
     cluster.adapt(minimum_jobs=0, maximum_jobs=2, interval="100ms", wait_count=2)
     with distributed.Client(cluster) as dask_client:
@@ -98,6 +99,7 @@ def test_what_waits_is_explained(client: millgrid.DevClient, cluster: MillgridCl
     assert told.count("is queued") == 2 and "resources_cpu" in told
 
 
+@pytest.mark.soak
 def test_a_worker_whose_machine_is_lost_goes_on_elsewhere(own_grid: millgrid.DevClient) -> None:
     with MillgridCluster(client=own_grid, n_workers=1, dashboard_address=NOWHERE) as cluster:
         with distributed.Client(cluster) as dask_client:
@@ -122,7 +124,7 @@ sys.stdin.readline()
 """
 
 
-@pytest.mark.parametrize("how", ["ends", "is killed"])
+@pytest.mark.parametrize("how", ["ends", pytest.param("is killed", marks=pytest.mark.soak)])
 def test_no_job_is_left_when_the_client_process(how: str, client: millgrid.DevClient) -> None:
     environment = {**os.environ, **client.grid.environment()}
     with subprocess.Popen([sys.executable, "-c", SCRIPT], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
@@ -141,6 +143,7 @@ def test_no_job_is_left_when_the_client_process(how: str, client: millgrid.DevCl
         assert [job.state for job in ended] == ["cancelled"] * 3
 
 
+@pytest.mark.soak
 def test_workers_that_cannot_start_are_not_started_for_ever(
     client: millgrid.DevClient, caplog: pytest.LogCaptureFixture
 ) -> None:

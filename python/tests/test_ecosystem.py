@@ -66,6 +66,7 @@ def test_an_array_is_sent_once_for_all_fits(client: millgrid.DevClient) -> None:
     assert large() == before + 1
 
 
+@pytest.mark.soak
 def test_a_grid_search_gives_the_same_as_serial() -> None:
     x, y = load_iris(return_X_y=True)
     space = {"max_depth": [1, 2], "min_samples_leaf": [1, 5]}

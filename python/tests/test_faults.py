@@ -85,6 +85,7 @@ def test_what_breaks_together_is_one_incident(
     assert [record.levelname for record in caplog.records] == ["WARNING"] * 2
 
 
+@pytest.mark.soak
 def test_the_leader_dies_twice_and_comes_back(own_grid: millgrid.DevClient, tmp_path: Path) -> None:
     results = []
     with own_grid.executor() as executor:
@@ -142,6 +143,7 @@ def _dead(client: millgrid.DevClient) -> str:
     return str(names[0])
 
 
+@pytest.mark.soak
 def test_a_paused_leader_delays_and_loses_nothing(own_grid: millgrid.DevClient) -> None:
     with own_grid.executor() as executor:
         assert executor.submit(pow, 2, 3).result(60) == 8
@@ -153,6 +155,7 @@ def test_a_paused_leader_delays_and_loses_nothing(own_grid: millgrid.DevClient) 
         assert executor.submit(pow, 2, 5).result(60) == 32
 
 
+@pytest.mark.soak
 def test_a_silent_leader_holds_up_nobody_who_waits(own_grid: millgrid.DevClient) -> None:
     _go_to_the_leader(own_grid)
     job = own_grid.submit(["sleep", "2"])

@@ -97,6 +97,9 @@ def test_fork_servers_run_in_images_under_the_sandbox_too(client: millgrid.DevCl
             make_layout(grid.state / "s3/dev/python", ["a", "b"])
             with millgrid.DevClient(grid) as sandboxed:
                 check_fork_servers(sandboxed, "s3://dev/python")
+                # A program's `Env` is built in its home, which therefore has to outlast the task.
+                homes = sandboxed.submit(["sh", "-c", "echo $HOME"], array=2, env={"MILLGRID_ENV": "key"})
+                assert len(set(homes.wait(60).raise_for_status().logs())) == 1
         finally:
             grid.command("down")
 

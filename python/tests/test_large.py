@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 import millgrid
 
 MEASURE = Path(__file__).resolve().parent.parent / "bench/memory.py"
@@ -17,6 +19,7 @@ MIB = 256
 BESIDE_MIB = 150
 
 
+@pytest.mark.soak
 def test_arrays_are_not_copied_on_their_way(client: millgrid.DevClient) -> None:
     command = [sys.executable, str(MEASURE), str(MIB), str(client.grid.state)]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=170)

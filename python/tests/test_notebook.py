@@ -156,6 +156,8 @@ CELLS = [
     "job = client.submit(['sleep', '0.5'], array=4, name='live')\njob.progress()",
     "client",
     "job.plot()",
+    "executor = client.executor(stream_output=True)\nexecutor.submit(print, 'one').result()",
+    "executor.submit(print, 'two').result()",
 ]
 
 
@@ -186,6 +188,8 @@ def test_a_real_notebook_shows_progress_without_widgets(client: millgrid.DevClie
     assert not [one for one in shown[1] if one.output_type == "stream"], "tqdm says nothing"
     assert "<b>millgrid</b>" in shown[2][0].data["text/html"]
     assert "<svg" in shown[3][0].data["text/html"]
+    streamed = ["".join(one.text for one in cell).partition(" | ")[2] for cell in shown[4:]]
+    assert streamed == ["one\n", "two\n"], "a call's output belongs to the cell that submitted it"
 
 
 def test_text_of_other_users_is_printed_without_control_characters() -> None:

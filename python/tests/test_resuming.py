@@ -43,6 +43,7 @@ def test_a_requeued_task_finds_its_checkpoint(client: millgrid.DevClient) -> Non
     assert "".join(job.wait(60).raise_for_status().logs()) == "1\n2\n"
 
 
+@pytest.mark.soak
 def test_the_submitit_example_goes_on_after_its_time_limit(client: millgrid.DevClient, tmp_path: Path) -> None:
     command = [sys.executable, str(EXAMPLES / "with_submitit.py")]
     environment = {**os.environ, **client.grid.environment()}
@@ -52,6 +53,7 @@ def test_the_submitit_example_goes_on_after_its_time_limit(client: millgrid.DevC
 
 
 @pytest.mark.skipif(not TORCH_PYTHON, reason="`pip install torch`, or set MILLGRID_TEST_TORCH_PYTHON")
+@pytest.mark.soak
 def test_the_pytorch_example_ends_the_same_after_a_spot_reclaim(own_grid: millgrid.DevClient) -> None:
     def train(*options: str) -> millgrid.Job:
         command = [TORCH_PYTHON, *options, str(EXAMPLES / "train.py"), "200"]

@@ -158,5 +158,5 @@ def test_the_first_interrupt_cancels_and_the_second_leaves(
 
 
 def queued(client: millgrid.DevClient) -> int:
-    """Tasks that wait, of all jobs."""
-    return sum(job.tasks.queued for job in client.jobs())
+    """Tasks that wait, of the script's jobs."""
+    return sum(job.tasks.queued for job in client.jobs() if job.name == "call")

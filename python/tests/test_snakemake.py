@@ -136,6 +136,7 @@ rule make:
     assert str(log) in ended.stdout and "the sample is spoilt\n" in log.read_text()
 
 
+@pytest.mark.soak
 def test_a_group_that_fails_says_as_much(client: millgrid.DevClient, tmp_path: Path) -> None:
     (tmp_path / "Snakefile").write_text(
         """
@@ -157,6 +158,7 @@ rule first:
     assert "the second is spoilt" in ended.stdout
 
 
+@pytest.mark.soak
 def test_a_rule_that_fails_once_works_with_retries(client: millgrid.DevClient, tmp_path: Path) -> None:
     (tmp_path / "Snakefile").write_text(
         """
@@ -196,6 +198,7 @@ rule long:
         assert client.job(info.id).wait(60).state == "cancelled"
 
 
+@pytest.mark.soak
 def test_after_a_kill_the_job_that_still_runs_is_found(client: millgrid.DevClient, tmp_path: Path) -> None:
     (tmp_path / "Snakefile").write_text(
         """
@@ -280,6 +283,7 @@ def test_of_what_was_left_the_newest_is_taken_up_or_all_are_waited_for(
     )
 
 
+@pytest.mark.soak
 def test_what_waits_for_long_says_why(client: millgrid.DevClient, tmp_path: Path) -> None:
     (tmp_path / "Snakefile").write_text(
         """
@@ -309,6 +313,7 @@ rule late:
     assert re.search(r"\(late\) waits for \d+ s", said) and (tmp_path / "late.txt").exists()
 
 
+@pytest.mark.soak
 def test_a_change_of_leader_is_not_noticed(own_grid: millgrid.DevClient, tmp_path: Path) -> None:
     (tmp_path / "Snakefile").write_text(
         """

@@ -191,6 +191,7 @@ def test_a_call_goes_on_from_its_checkpoint_when_its_time_is_over(client: millgr
     assert stepping.result() == [1, 2]
 
 
+@pytest.mark.soak
 def test_what_never_ends_is_given_up_after_so_many_timeouts(client: millgrid.DevClient, tmp_path: Path) -> None:
     executor: Any = AutoExecutor(folder=tmp_path, client=client, slurm_max_num_timeout=1)
     executor.update_parameters(time="1h")

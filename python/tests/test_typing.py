@@ -46,6 +46,7 @@ def checked(checker: str, file: Path) -> tuple[int, set[int], str]:
 
 
 @pytest.mark.parametrize("checker", ["mypy", "pyright"])
+@pytest.mark.soak
 def test_calls_are_typed(checker: str, tmp_path: Path) -> None:
     right = tmp_path / "right.py"
     right.write_text((HERE / "typed.py").read_text())
@@ -53,7 +54,7 @@ def test_calls_are_typed(checker: str, tmp_path: Path) -> None:
     assert (code, lines) == (0, set()), said
 
 
-@pytest.mark.parametrize("checker", ["mypy", "pyright"])
+@pytest.mark.parametrize("checker", ["mypy", pytest.param("pyright", marks=pytest.mark.soak)])
 def test_wrong_calls_are_found(checker: str, tmp_path: Path) -> None:
     wrong = tmp_path / "wrong.py"
     wrong.write_text(WRONG)

@@ -64,6 +64,7 @@ def test_the_wheel_has_the_package_and_nothing_else(package: Path) -> None:
     assert {name.split("/")[0].split("-")[0] for name in names} == {"millgrid", "snakemake_executor_plugin_millgrid"}
 
 
+@pytest.mark.soak
 def test_a_source_distribution_makes_the_same_wheel(package: Path, tmp_path: Path) -> None:
     run(sys.executable, "-m", "build", "--sdist", "--outdir", tmp_path, PACKAGE)
     (source,) = tmp_path.glob("*.tar.gz")
