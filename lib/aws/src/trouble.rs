@@ -42,7 +42,8 @@ impl Intercept for Tell {
     }
 }
 
-/// The message of an error's root cause. The SDK's own message says only that something went wrong.
+/// The message of an error's root cause, on one line. The SDK's own message says only that something went wrong.
 pub fn root_cause(error: &(dyn Error + 'static)) -> String {
-    std::iter::successors(Some(error), |error| (*error).source()).last().unwrap_or(error).to_string()
+    let message = std::iter::successors(Some(error), |error| (*error).source()).last().unwrap_or(error).to_string();
+    message.lines().map(str::trim).collect::<Vec<_>>().join("; ").replace(":;", ":")
 }

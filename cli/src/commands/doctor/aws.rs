@@ -72,7 +72,10 @@ async fn identity(applies: bool) -> Finding {
         && let Err(error) = provider.provide_credentials().await
     {
         let advice = "`cp` and `login --aws` need some: set AWS_PROFILE and sign in, or give the instance a profile";
-        return Finding::doubtful(name, format!("there are no AWS credentials: {:.300}", root_cause(&error)), advice);
+        // Without any credentials, the SDK lists every source that it has tried.
+        let why = root_cause(&error);
+        let why = why.split_once(". Attempted").map_or(why.as_str(), |(summary, _)| summary);
+        return Finding::doubtful(name, format!("there are no AWS credentials: {why:.300}"), advice);
     }
     match aws_sdk_sts::Client::new(&shared).get_caller_identity().send().await.map_err(CallError::from) {
         Ok(caller) => Finding::good(name, format!("authenticated as {:.300}", caller.arn().unwrap_or_default())),
