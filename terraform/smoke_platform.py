@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import argparse
 import datetime
+import ipaddress
 import json
 import os
 import subprocess
@@ -34,7 +35,7 @@ class Platform:
 
     def checks(self) -> list[Callable[[], None]]:
         """The checks that the options allow. The others are named in notes."""
-        checks = [self.amazon_linux, self.sandbox, self.versions, self.declared, self.tunnel_opens]
+        checks = [self.amazon_linux, self.sandbox, self.scratch, self.versions, self.declared, self.tunnel_opens]
         checks += [self.usage, self.metrics, self.logs, self.console]
         balancer = self.public_balancer()
         for check, can_run, need in [
@@ -148,8 +149,25 @@ class Platform:
         self.expect(all(len(task["attempt_list"]) == 1 for task in tasks), f"see `millgrid show {job} --attempts`")
 
     def public(self) -> None:
-        """the coordinators' certificates cover the public load balancer's name"""
-        self.expect_voters(f"https://{self.public_balancer()}:7070")
+        """the coordinators' certificates cover the public load balancer, which passes on the caller's address"""
+        endpoint = f"https://{self.public_balancer()}:7070"
+        self.expect_voters(endpoint)
+        job = self.smoke.millgrid("--endpoint", endpoint, "submit", "--hold", "--name", "aws-smoke", "--", "true")
+        self.smoke.millgrid("--endpoint", endpoint, "cancel", str(job["id"]))
+        caller = self.smoke.millgrid("cluster", "audit", "--since", "5m")[-1]["from"]
+        self.expect(ipaddress.ip_address(caller.split(":")[0]).is_global, f"the audit log has {caller}")
+
+    def scratch(self) -> None:
+        """all volumes of a worker, also one that it has created itself, are deleted with it"""
+        self.run("--", "true")
+        for instance in self.grid.group()["Instances"]:
+            attribute = self.grid.ec2.describe_instance_attribute(
+                InstanceId=instance["InstanceId"], Attribute="blockDeviceMapping"
+            )
+            kept = [
+                one["DeviceName"] for one in attribute["BlockDeviceMappings"] if not one["Ebs"]["DeleteOnTermination"]
+            ]
+            self.expect(not kept, f"{kept} would stay")
 
     def fips(self) -> None:
         """`login --aws` works with AWS's FIPS endpoints"""

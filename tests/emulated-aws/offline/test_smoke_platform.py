@@ -22,6 +22,8 @@ class Account:
         labels = {"gpu_model": "a10g"}
         if words[0] == "worker":
             return [{"pool": "gpu", "labels": labels}]
+        if words[1] == "audit":
+            return [{"from": "8.8.8.8"}]
         is_cut_off = (self.fault, words[1][:3]) in [("tunnel_opens", "ssm"), ("public", "htt")]
         return {
             "id": 1,
@@ -53,6 +55,7 @@ class Account:
             "LoadBalancers": [{"DNSName": "lab-public-1.elb.eu-central-1.amazonaws.com"}],
             "Parameter": {"Value": '{"expected_labels": {"gpu_model": "a10g"}}'},
             "Output": "" if self.fault == "console" else "millgrid-machine: this machine is ready",
+            "BlockDeviceMappings": [{"DeviceName": "f", "Ebs": {"DeleteOnTermination": self.fault != "scratch"}}],
             "SessionId": "session",
         }
 
@@ -74,6 +77,6 @@ def test_each_fault_fails_only_its_check(monkeypatch):
         name="lab", pool="cpu", gpu_pool="gpu", tunnel_profile="guest", ecr_image="ecr-image", secret="ssm:/lab/x"
     )
     checks = smoke_platform.Platform(smoke, smoke.Smoke(session, "lab", "cpu"), session, options).checks()
-    for fault in ["", *FAULTS, "console", "public", "batch"]:
+    for fault in ["", *FAULTS, "console", "scratch", "public", "batch"]:
         account.fault, account.machines = fault, 1
         assert [check.__name__ for check in checks if not smoke.holds(check)] == ([fault] if fault else [])

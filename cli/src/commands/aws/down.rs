@@ -157,7 +157,16 @@ async fn apply(
         return Err(Failure::conflict(format!("the plan would delete {resource}, although data is to be kept"))
             .hint("check the `*.auto.tfvars` files in the grid's state directory"));
     }
-    terraform.apply(&plan, &console.step(title)).await
+    terraform.apply(&plan, &console.step(title)).await.map_err(|failure| {
+        // The grid's other policies are inline, and go with their roles.
+        if !failure.to_string().contains("DeleteConflict") {
+            return failure;
+        }
+        failure.hint(
+            "detach the tunnel's policy from your colleagues, and run this command again; \
+             `aws iam list-entities-for-policy --policy-arn ARN` lists them",
+        )
+    })
 }
 
 async fn unfinished_jobs(connection: &Connection) -> Result<Vec<String>, Failure> {
