@@ -98,4 +98,6 @@ fn a_sandboxed_task_finds_its_checkpoint_at_the_same_path_and_can_write_to_the_h
         let words = [&["run"][..], &image, &["--", "sh", "-ec", script]].concat();
         assert_eq!(grid.millgrid(words).ok().stdout, "/home/app old new\nlarge\n");
     }
+    layout.image(&[&layout.layer(PROGRAMS)], json!({ "Env": ["HOME=/nonexistent"] }));
+    grid.millgrid([&["run"][..], &image, &["--", "sh", "-ec", "echo > $HOME/own"]].concat()).ok();
 }

@@ -25,6 +25,9 @@ use crate::{
     isolation::task_user,
 };
 
+/// The copy, in the attempt's directory. Its parent stays the worker's alone: other processes of a shared user could
+/// otherwise put links into the copy while the keeper mounts paths in it.
+const COPY: &str = "image/home";
 /// The most entries and bytes that are copied for a task.
 const MAX_COPIED: Budget = Budget { entries: 2_000, bytes: 16 << 20 };
 /// The most read-only mounts in a home. With more, the task gets an empty home at another path.
@@ -45,11 +48,15 @@ impl Pulled {
         if is_shared || TEMPORARY.iter().any(|path| named.starts_with(path)) {
             return Ok(());
         }
-        let (tree, home, user) = (self.root.folder.join(root::TREE), directory.join(HOME), self.room.user);
-        let own = format!("HOME={}", home.display());
-        let mounts = tokio::task::spawn_blocking(move || fill(&tree, &named, &home, user)).await??;
+        let (tree, user) = (self.root.folder.join(root::TREE), self.room.user);
+        let (copy, empty) = (directory.join(COPY), directory.join(HOME));
+        let mounts = tokio::task::spawn_blocking(move || fill(&tree, &named, &copy, user)).await??;
         if mounts.is_empty() && !spec.env.contains_key("HOME") {
-            launch.add(vec![own.into()]);
+            if !empty.exists() {
+                make_private(&empty)?;
+                give(&empty, user)?;
+            }
+            launch.add(vec![format!("HOME={}", empty.display()).into()]);
         }
         sandbox.mounts.extend(mounts);
         // All tasks of a fork server share one sandbox.
@@ -61,7 +68,7 @@ impl Pulled {
 /// Makes `home` a copy of the image's directory `named`, and returns the mounts that put it there; none if the image has
 /// no such directory.
 fn fill(tree: &Path, named: &Path, home: &Path, user: u32) -> io::Result<Vec<Mount>> {
-    DirBuilder::new().recursive(true).mode(0o700).create(home)?;
+    make_private(home)?;
     let tree = &tree.canonicalize()?;
     let mut mounts = Vec::new();
     if let Some(original) = resolve(tree, named) {
@@ -77,10 +84,17 @@ fn fill(tree: &Path, named: &Path, home: &Path, user: u32) -> io::Result<Vec<Mou
             mounts.extend(large.iter().map(|entry| mount(entry, entry, false)));
         }
     }
-    if user != 0 {
-        task_user::give(home, user)?;
-    }
+    give(home, user)?;
     Ok(mounts)
+}
+
+fn make_private(directory: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(directory)
+}
+
+/// User 0 is the worker's own.
+fn give(directory: &Path, user: u32) -> io::Result<()> {
+    if user == 0 { Ok(()) } else { task_user::give(directory, user) }
 }
 
 /// The machine's path, without links, of a directory in the image other than its root.
