@@ -19,6 +19,8 @@ class Laptop:
     def __init__(self, account: Account) -> None:
         self.account, self.state = account, account.home / ".local/state/millgrid/aws/lab"
         account.share_provider()
+        # The shared provider looks for the release below its own working directory, not Terraform's.
+        (account.home / "releases").symlink_to(self.state / "terraform/releases")
         self.terminal = Terminal(account.home, dict(os.environ), "aws.md")
         for name in ["terraform", "packer"]:
             run("mount", "-t", "tmpfs", "tmpfs", REPOSITORY / name)

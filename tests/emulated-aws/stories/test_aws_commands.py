@@ -117,7 +117,7 @@ def test_up_says_why_a_launch_fails_and_machines_outlast_an_outage_of_ssm(accoun
 
     def failed(instance):
         log = next(account.logs.glob(f"*{instance.id}.log")).read_text()
-        return log.count("/lab/c") >= 2
+        return log.count("trying again") >= 2
 
     def all_failed():
         return sum(map(failed, list(account.instances.values()))) == 3
