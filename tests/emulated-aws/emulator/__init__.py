@@ -23,4 +23,3 @@ Values = dict[str, Any]
 os.environ["MOTO_AMIS_PATH"] = str(HERE / "images.json")
 # Otherwise gRPC complains about each subprocess.
 os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
-os.environ["MOTO_IAM_LOAD_MANAGED_POLICIES"] = "true"

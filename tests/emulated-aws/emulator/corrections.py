@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import json
 from collections.abc import Callable
 from typing import Any
 
@@ -12,6 +13,8 @@ from moto.ec2.models.launch_templates import LaunchTemplateBackend
 from moto.ec2.models.nat_gateways import NatGatewayBackend
 from moto.ec2.models.security_groups import SecurityGroupRule
 from moto.iam.access_control import PermissionResult
+from moto.iam.aws_managed_policies import aws_managed_policies_data
+from moto.iam.models import AWSManagedPolicy, IAMBackend
 from moto.route53.responses import Route53
 from moto.s3.models import FakeBucket
 from moto.s3.responses import S3Response
@@ -52,6 +55,16 @@ def keep_own_tags_out_of_the_data(create: Callable[..., Any], *arguments: Any) -
     tags = data.get("TagSpecifications", [])
     data["TagSpecifications"] = [one for one in tags if one["ResourceType"] != "launch-template"]
     return template
+
+
+@wraps(IAMBackend, "attach_role_policy")
+def load_a_managed_policy(attach: Callable[..., Any], backend: Any, policy_arn: str, role_name: str) -> Any:
+    """Loading all of AWS's managed policies would slow down every new account."""
+    name, known = policy_arn.rpartition("/")[2], policy_arn in backend.managed_policies
+    if not known and ":aws:policy/" in policy_arn and (data := json.loads(aws_managed_policies_data).get(name)):
+        policy = AWSManagedPolicy.from_data(name, backend.account_id, backend.region_name, data)
+        backend.managed_policies[policy.arn] = policy
+    return attach(backend, policy_arn, role_name)
 
 
 @wraps(Route53, "create_hosted_zone")

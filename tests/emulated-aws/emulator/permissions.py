@@ -55,7 +55,8 @@ class Permissions:
     def role_allows(self, name: str, action: str, resource: str | None, keys: Values) -> bool:
         with self._cloud.backend.lock:
             role = iam_backends[ACCOUNT]["aws"].get_role(name)
-            documents = [*role.policies.values(), *(policy.document for policy in role.managed_policies.values())]
+            versions = [version for policy in role.managed_policies.values() for version in policy.versions]
+            documents = [*role.policies.values(), *(version.document for version in versions if version.is_default)]
         return allows(documents, action, resource, keys)
 
     def _session_allows(self, session: Any, action: str, resource: str | None, keys: Values) -> bool:
