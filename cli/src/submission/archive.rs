@@ -14,7 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
+use indicatif::{HumanBytes, ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 use proto::{
     archives::PROJECT_PATH,
     limits::ARCHIVE_BYTES,
@@ -134,11 +134,11 @@ impl Archives {
 }
 
 impl Packed {
-    /// A sentence such as "`data` (3 files, 120.0 MiB) would be uploaded".
+    /// A sentence such as "`data` (3 files, 120.00 MiB) would be uploaded".
     fn describe(&self, fate: &str) -> String {
         let (name, Listing { size, .. }) = (self.source.local.display(), &self.listing);
         let largest = if *size >= BIG_BYTES { self.listing.largest() } else { String::new() };
-        format!("`{name}` ({}, {} MiB) {fate}{largest}", view::counted(self.listing.files(), "file"), view::mib(*size))
+        format!("`{name}` ({}, {}) {fate}{largest}", view::counted(self.listing.files(), "file"), HumanBytes(*size))
     }
 
     fn bar(&self, verb: &str, context: &Context) -> ProgressBar {
@@ -150,8 +150,8 @@ fn list(source: &Source, canonical: PathBuf, context: &Context) -> Result<Listin
     let listing = Listing::of(canonical, source.is_project()).map_err(|failure| failure.of_option(source.option()))?;
     let name = source.local.display();
     if listing.size > ARCHIVE_BYTES {
-        let (size, most) = (view::mib(listing.size), ARCHIVE_BYTES >> 30);
-        let message = format!("`{name}` has {size} MiB, and the limit is {most} GiB{}", listing.largest());
+        let (size, most) = (HumanBytes(listing.size), ARCHIVE_BYTES >> 30);
+        let message = format!("`{name}` has {size}, and the limit is {most} GiB{}", listing.largest());
         let advice = if source.is_project() { "list large files in `.millgridignore`; " } else { "" };
         return Err(Failure::usage(source.option(), message)
             .hint(format!("{advice}copy large data to S3 with `millgrid cp`, and stage it with `--in s3://...`")));

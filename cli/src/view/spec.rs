@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use indicatif::HumanBytes;
 use proto::v1;
 use serde::Serialize;
 
@@ -193,10 +194,7 @@ impl Spec {
             }
         };
         line("image", self.image.iter().map(|image| image.reference.clone()).collect());
-        line(
-            "ships",
-            self.archives.iter().map(|one| format!("`{}` ({} MiB)", one.path, super::mib(one.size))).collect(),
-        );
+        line("ships", self.archives.iter().map(|one| format!("`{}` ({})", one.path, HumanBytes(one.size))).collect());
         let source = |one: &PythonEnvironment| format!("from {}", one.requirements.as_deref().unwrap_or("the project"));
         line("python", self.python_environment.iter().map(source).collect());
         line("licenses", self.licenses.iter().map(|(name, count)| format!("{count} x {name}")).collect());

@@ -8,6 +8,7 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
+use indicatif::HumanBytes;
 use proto::{limits::ARCHIVE_ENTRIES, v1::ArchiveFormat};
 
 use super::{
@@ -116,7 +117,7 @@ impl Listing {
         files.sort_by_key(|(size, _)| Reverse(*size));
         let named = files.iter().take(NAMED).filter(|(size, _)| *size >= self.size / 100);
         let named: Vec<String> =
-            named.map(|(size, path)| format!("`{}` ({} MiB)", path.display(), view::mib(*size))).collect();
+            named.map(|(size, path)| format!("`{}` ({})", path.display(), HumanBytes(*size))).collect();
         if named.is_empty() { String::new() } else { format!("; the largest files: {}", named.join(", ")) }
     }
 

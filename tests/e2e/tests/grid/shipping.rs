@@ -64,6 +64,8 @@ fn a_project_and_local_inputs_reach_tasks_as_they_were_submitted() {
     );
     assert_eq!(shell(&later).ok().stdout, expected.repeat(2));
 
+    shell("millgrid run --ship . --in main.sh:lib -- true").exits(125).complains(&["`lib`", "Is a directory"]);
+
     let reused = "millgrid submit --wait -o json --reuse --ship . --out 'lib/word=s3://dev/{job}/' -- true";
     let reused = |before: &str| shell(&format!("{before}; {reused}")).ok().json()["reused"].is_object();
     assert_eq!([reused("true"), reused("true"), reused("echo three > lib/word")], [false, true, false]);

@@ -233,7 +233,11 @@ impl<'a> Build<'a> {
         }
         let output = tail(&self.draft.folder.join(STDERR)).unwrap_or_default();
         let summary = match exit.end {
-            End::ExitCode => complaint(&output).unwrap_or_else(|| format!("uv exited with {}", exit.exit_code)),
+            End::ExitCode => match complaint(&output) {
+                // A detail is short, and the path of the build's copy tells the submitter nothing.
+                Some(complaint) => complaint.replace(&format!("file://{}", self.project().display()), "."),
+                None => format!("uv exited with {}", exit.exit_code),
+            },
             End::Signal => format!("uv was killed by signal {} {}", exit.signal, exit.detail),
             End::TimeLimit => format!("uv took more than {} minutes", ENVIRONMENT_BUILD_MS / 60_000),
             End::OutOfMemory => format!("uv ran out of memory; raise `--mem` above {MEMORY_MIB}M"),

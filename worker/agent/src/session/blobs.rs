@@ -60,7 +60,11 @@ impl Blobs {
             true => write(),
             false => tokio::task::spawn_blocking(write).await.map_err(io::Error::other).and_then(|written| written),
         };
-        written.map_err(|error| prepare::system(&format!("write `{}`", file.path), &error))
+        written.map_err(|error| {
+            // A directory or a file that another part of the job has put in the way is there on every worker.
+            let retryable = !matches!(error.kind(), io::ErrorKind::IsADirectory | io::ErrorKind::NotADirectory);
+            Failure { retryable, ..prepare::system(&format!("write `{}`", file.path), &error) }
+        })
     }
 
     async fn fetch(&self, blob: &Blob) -> Result<Vec<u8>, Failure> {
