@@ -29,7 +29,7 @@ const RSLURM: &str = r#"
 library(rslurm)
 job <- slurm_apply(function(a, b) a * b, data.frame(a = 1:6, b = 10), jobname = "products", nodes = 3, cpus_per_node = 1)
 cat("total", sum(unlist(get_slurm_out(job, wait = TRUE))), get_job_status(job)$completed, "\n")
-long <- slurm_call(function() Sys.sleep(600), list(), jobname = "long")
+long <- slurm_call(function(seconds) Sys.sleep(seconds), list(seconds = 600), jobname = "long")
 cancel_slurm(long)
 "#;
 
@@ -66,5 +66,6 @@ fn rslurm_applies_a_function_and_waits_for_it() {
     }
     fs::write(grid.file("apply.R"), RSLURM).unwrap();
     assert_eq!(run(&grid, "Rscript apply.R"), "total 210 TRUE \n");
-    assert_eq!(grid.millgrid(["show", "last", "-o", "json"]).ok().stdout.matches(r#""state":"cancelled""#).count(), 1);
+    let last = grid.millgrid(["show", "last", "-o", "id"]).ok().id();
+    assert_eq!(grid.wait_for_end(last, Duration::from_secs(60))["state"], "cancelled");
 }
