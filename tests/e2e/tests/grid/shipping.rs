@@ -133,7 +133,7 @@ async fn an_archive_belongs_to_its_owner_and_is_checked_by_length_and_hash() {
     assert_eq!(bob.jobs().submit(submit.clone()).await.unwrap_err().reason(), "BLOB_NOT_FOUND");
     let job = ann.jobs().submit(submit).await.unwrap().id;
     grid.fails(job, "stage_in", SOON);
-    assert!(e2e::text(&grid.task(job), "detail").contains("doesn't match its hash"));
+    assert!(grid.millgrid(["explain", &job.to_string()]).ok().stdout.contains("doesn't match its hash"));
 }
 
 #[test]
