@@ -175,7 +175,9 @@ def test_the_current_environment_brings_the_modules_beside_the_script(
         "unwanted.py": "",
         "eager/part.py": "NAME = 'eager'",
         "not_imported/part.py": "",
-        "package/__init__.py": "def read():\n    return open(__path__[0] + '/words.txt').read()",
+        "package/__init__.py": "from ._generated import read",
+        "package/.gitignore": "_generated.py",
+        "package/_generated.py": "def read():\n    return open(__file__.replace('_generated.py', 'words.txt')).read()",
         "package/words.txt": "data",
     }
     printed = run_script(client, write(tmp_path / "home", files) / "main.py", tmp_path / "cache")

@@ -60,11 +60,14 @@ def _is_imported(name: str, entry: Path) -> bool:
 
 
 def _package(directory: Path, *, with_data: bool) -> Iterator[tuple[str, Path]]:
-    for entry in listing.project(directory, secrets=[]):
-        file, name = entry.path, f"{directory.name}/{entry.name}"
-        if not file.is_file():
+    """A package's code, including generated code that git ignores, and the data files that `ship` would include."""
+    data = {entry.name for entry in listing.project(directory, secrets=[])} if with_data else set()
+    for entry in listing.everything(directory):
+        name = f"{directory.name}/{entry.name}"
+        is_code = name.endswith(_CODE) and "/." not in name
+        if not (is_code or entry.name in data) or not entry.path.is_file():
             continue
-        if file.name.endswith(_CODE) or (with_data and file.stat().st_size <= MAX_DATA_BYTES):
-            yield name, file
-        elif with_data:
+        if is_code or entry.path.stat().st_size <= MAX_DATA_BYTES:
+            yield name, entry.path
+        else:
             logger.warning("millgrid: `Env.current()` leaves out `%s`, which is over 1 MiB; use `ship=` for it", name)

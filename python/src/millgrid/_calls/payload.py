@@ -307,10 +307,10 @@ def _file_of(function: Callable[..., Any]) -> str:
 
 @lru_cache(maxsize=1)
 def _source() -> bytes:
-    """The program that tasks run, as one file."""
+    """The program that tasks run, as one file; without those of its parts that aren't there."""
     # Only the first statement of a file may be of this kind.
     first = b"from __future__ import annotations\n"
-    parts = [resources.files("millgrid._calls").joinpath(name) for name in _PROGRAM]
+    parts = [path for name in _PROGRAM if (path := resources.files("millgrid._calls") / name).is_file()]
     return first + b"".join(path.read_bytes().replace(first, b"", 1) for path in parts)
 
 
