@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import threading
+import traceback
 from collections.abc import Callable
 from typing import Any
 from urllib.parse import urlsplit
@@ -63,11 +64,12 @@ class Backend:
 
     def answer(self, call: Call) -> Response:
         if call.protocol != "cbor":
-            response = self._send(call.request)
-            if response.status == 500:
-                # Clients would retry for minutes.
-                raise ApiError("NotEmulated", f"moto failed at {call.action}; see the emulator's standard error")
-            return response
+            try:
+                return self._send(call.request)
+            except Exception as error:
+                # Clients would retry a server error for minutes.
+                traceback.print_exc(-3)
+                raise ApiError("NotEmulated", f"moto failed at {call.action}: {error!r}") from error
         # Moto doesn't speak CBOR, so boto3 repeats the call in a protocol that it does speak.
         try:
             result = self.client(call.model)._make_api_call(call.operation, call.params)

@@ -16,7 +16,7 @@ from moto.iam.access_control import PermissionResult
 from moto.iam.aws_managed_policies import aws_managed_policies_data
 from moto.iam.models import AWSManagedPolicy, IAMBackend
 from moto.route53.responses import Route53
-from moto.s3.models import FakeBucket
+from moto.s3.models import FakeBucket, FakeDeleteMarker
 from moto.s3.responses import S3Response
 
 
@@ -85,4 +85,6 @@ def tag_a_new_bucket(create: Callable[..., Any], response: Any, *arguments: Any)
 
 # Moto ignores a bucket policy's conditions, so a statement against unencrypted connections would deny everything.
 FakeBucket.get_permission = lambda *_: PermissionResult.NEUTRAL
+# Terraform suspends versioning before it empties a bucket, and moto then takes delete markers for objects.
+FakeDeleteMarker.dispose = lambda *_: None
 SecurityGroupRule.description = property(lambda rule: (rule.ip_range or rule.source_group).get("Description"))

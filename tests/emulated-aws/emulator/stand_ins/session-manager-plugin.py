@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 DATA_CHANNEL_PORT = 8443
 
 if sys.argv[1:] == ["--version"]:
-    print("1.2.707.0")
+    print("1.2.764.0")
     sys.exit()
 response, _, operation, _, _, _ = sys.argv[1:]
 assert operation == "StartSession"
