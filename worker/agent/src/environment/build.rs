@@ -37,6 +37,8 @@ use crate::{
 
 const PROJECT: &str = "project";
 const UV: &str = "uv";
+/// The system's CA certificates on Debian and Alpine, and on Amazon Linux.
+const CA_BUNDLES: [&str; 2] = ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
 /// The least memory limit of a build. A task's own limit may be too small to unpack and compile its packages.
 const MEMORY_MIB: u64 = 2_048;
 /// The end of uv's output that is kept of a failed build. It must be a log that is short enough for a bundle.
@@ -161,7 +163,13 @@ impl<'a> Build<'a> {
     /// The task's variables, secrets included, between defaults that they may override and settings that they may not.
     fn variables(&self, launch: &Launch) -> Vec<Bytes> {
         let (root, image) = (self.root(), self.request.image_digest());
-        let mut defaults = ["UV_COMPILE_BYTECODE=1", "UV_SYSTEM_CERTS=1"].map(str::to_owned).to_vec();
+        let mut defaults = vec!["UV_COMPILE_BYTECODE=1".to_owned()];
+        // Companies add their own authorities to the system's. An image without any needs those that are built into uv.
+        let system_root =
+            self.request.image.and_then(|image| image.room.sandbox.as_ref()).map_or("", |sandbox| &sandbox.root);
+        if CA_BUNDLES.iter().any(|bundle| fs::symlink_metadata(format!("{system_root}{bundle}")).is_ok()) {
+            defaults.push("UV_SYSTEM_CERTS=1".to_owned());
+        }
         if self.user != 0 {
             // A wheel that was compiled in one image may not run in another.
             let cache = homes::of(&self.environments.state_dir, self.user).join(".cache/uv-builds");
