@@ -23,6 +23,11 @@ def test_the_configuration_holds(terraform: Terraform, name: str) -> None:
     assert re.search(r"[1-9]\d* passed, 0 failed", terraform(ROOT / name, "test", "-no-color"))
 
 
+def test_opentofu_can_initialize_every_root() -> None:
+    tests = [*ROOT.glob("tests/*.tftest.hcl"), *ROOT.glob("examples/*/tests/*.tftest.hcl")]
+    assert tests and all(test.with_name(test.name.replace(".tftest.", ".tofutest.")).exists() for test in tests)
+
+
 def test_scripts_are_sound() -> None:
     scripts = [path for folder in ("terraform", "packer", "tests/emulated-aws") for path in (ROOT.parent / folder).rglob("*.sh")]
     assert scripts

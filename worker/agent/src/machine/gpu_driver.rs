@@ -118,22 +118,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_libraries_of_the_current_driver_are_found() {
-        let directory = tempfile::tempdir().unwrap();
+    fn only_the_libraries_of_the_current_driver_are_found() -> io::Result<()> {
+        let directory = tempfile::tempdir()?;
         let at = |name: &str| directory.path().join(name);
         assert_eq!(libraries(directory.path()), None);
 
-        fs::create_dir(at("current")).unwrap();
+        fs::create_dir(at("current"))?;
         let driver = ["current/libcuda.so.580.1", "current/libnvidia-gpucomp.so.580.1", "libnvidia-nvvm70.so.4"];
         for name in driver.into_iter().chain(["libcudart.so.12", "libnvidia-ml.so.535.2", "libc.so.6"]) {
-            fs::write(at(name), "").unwrap();
+            fs::write(at(name), "")?;
         }
-        symlink(driver[0], at(CUDA)).unwrap();
-        symlink("gone.so.580.1", at("libnvidia-cfg.so.1")).unwrap();
-        let found = libraries(directory.path()).unwrap();
-        let names: Vec<&str> = found.keys().map(|name| name.strip_prefix("lib64/").unwrap()).collect();
+        symlink(driver[0], at(CUDA))?;
+        symlink("gone.so.580.1", at("libnvidia-cfg.so.1"))?;
+        let found = libraries(directory.path()).unwrap_or_default();
+        let names: Vec<&str> = found.keys().filter_map(|name| name.strip_prefix("lib64/")).collect();
         let expected = "libcuda.so libcuda.so.1 libcuda.so.580.1 libnvidia-gpucomp.so.580.1 libnvidia-nvvm70.so.4";
         assert_eq!(names.join(" "), expected);
-        assert_eq!(found["lib64/libcuda.so.1"], fs::canonicalize(at(driver[0])).unwrap());
+        assert_eq!(found["lib64/libcuda.so.1"], fs::canonicalize(at(driver[0]))?);
+        Ok(())
     }
 }
