@@ -1,6 +1,6 @@
 //! Commands that kill, pause, resume and restart single processes.
 
-use std::{fs, path::PathBuf, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
@@ -12,10 +12,10 @@ use super::{
     process::ProcessId,
     record::{Kind, Member, Record, worker_of},
     start::listens,
-    state::State,
+    state::{self, State},
     stop, tree,
 };
-use crate::{files, terminal::tell};
+use crate::terminal::tell;
 
 const POLL: Duration = Duration::from_millis(5);
 /// The timeout for SIGKILL or SIGSTOP to take effect.
@@ -95,7 +95,7 @@ pub async fn lose(state: &State, name: &str) -> Result<(), Failure> {
     }
     let left = tree::kill_all(|| target.processes(), PATIENCE).await;
     if left.is_empty() {
-        files::if_there(fs::remove_dir_all(&target.disk)).map_err(Failure::file("delete", &target.disk))?;
+        state::remove_tree(&target.disk).map_err(Failure::file("delete", &target.disk))?;
     }
     done(&target, left, "and its disk are lost")
 }

@@ -7,6 +7,7 @@ use std::{
 };
 
 use rustix::fs::FlockOperation;
+use walkdir::WalkDir;
 
 use super::{failure::Failure, record::Record};
 use crate::files;
@@ -168,7 +169,7 @@ impl State {
 
     /// Deletes everything.
     pub fn remove(&self) -> Result<(), Failure> {
-        files::if_there(fs::remove_dir_all(&self.path)).map(drop).map_err(Failure::file("remove", &self.path))
+        remove_tree(&self.path).map_err(Failure::file("remove", &self.path))
     }
 
     pub fn path(&self) -> &Path {
@@ -242,6 +243,18 @@ fn default_path() -> Result<PathBuf, Failure> {
     let folder = crate::user_state::folder();
     let folder = folder.ok_or_else(|| Failure::Other("HOME is not set; choose a directory with --state".to_owned()))?;
     Ok(folder.join("dev"))
+}
+
+/// Deletes a directory if it exists, also with read-only directories in it, such as a worker's Python environments.
+pub fn remove_tree(path: &Path) -> io::Result<()> {
+    let remove = || files::if_there(fs::remove_dir_all(path)).map(drop);
+    remove().or_else(|_| {
+        for entry in WalkDir::new(path).into_iter().flatten().filter(|entry| entry.file_type().is_dir()) {
+            // A directory that stays read-only fails the removal.
+            let _ = fs::set_permissions(entry.path(), fs::Permissions::from_mode(0o700));
+        }
+        remove()
+    })
 }
 
 #[cfg(test)]
