@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod access;
+mod archives;
 mod bounds;
 mod declared_pools;
 mod disk;
