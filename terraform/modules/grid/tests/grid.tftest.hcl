@@ -19,3 +19,15 @@ run "traces_alone_start_the_agent_on_coordinators_alone" {
     error_message = "The agent runs only where it has something to send."
   }
 }
+
+run "wrong_input_is_refused" {
+  command = plan
+
+  variables {
+    release = "missing.tar.gz"
+    allow   = ["203.0.113.7"]
+    pools   = { cpu = { instance_types = ["m7i.large"], max_size = 1, min_size = 2 } }
+  }
+
+  expect_failures = [var.release, var.allow, var.pools]
+}
