@@ -17,6 +17,7 @@ INPUTS = {
     "region": REGION,
     "image": IMAGE,
     "authority_file": "../ca/ca.pem",
+    "declare_pools": True,
     "shared_files": {},
     "pools": {"cpu": {"instance_types": ["m7i.xlarge"], "max_size": 10, "spot": True, "task_logs": True}},
 }

@@ -7,20 +7,21 @@ from typing import TYPE_CHECKING
 
 from . import ACCOUNT, REGION, Values
 from .groups import HELD, Group
-from .instances import AUTO_SCALING_ROLE, Instance
+from .instances import Instance
 from .wire import ApiError, Call
 
 if TYPE_CHECKING:
     from .cloud import Cloud
 
 ARN = f"arn:aws:autoscaling:{REGION}:{ACCOUNT}"
+DEFAULT_ROLE = f"arn:aws:iam::{ACCOUNT}:role/aws-service-role/autoscaling.amazonaws.com/AWSServiceRoleForAutoScaling"
 MAX_LAUNCH, PAGE = 100, 50
 DEFAULTS = {
     "DefaultCooldown": 300,
     "HealthCheckType": "EC2",
     "HealthCheckGracePeriod": 0,
     "NewInstancesProtectedFromScaleIn": False,
-    "ServiceLinkedRoleARN": AUTO_SCALING_ROLE,
+    "ServiceLinkedRoleARN": DEFAULT_ROLE,
     "TerminationPolicies": ["Default"],
     "AvailabilityZoneDistribution": {"CapacityDistributionStrategy": "balanced-best-effort"},
     "EnabledMetrics": [],

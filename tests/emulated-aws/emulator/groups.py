@@ -102,7 +102,7 @@ class Groups:
                 message = f"We currently do not have sufficient {shape['InstanceType']} capacity in {zone}."
                 raise ApiError("InsufficientInstanceCapacity", message)
             instance = instances.launch(
-                self._cloud, group.name, version, shape["InstanceType"], is_spot, group.subnets[zone]
+                self._cloud, group, version, shape["InstanceType"], is_spot, group.subnets[zone]
             )
         except ApiError as error:
             failure = f"{error.message} Launching EC2 instance failed."

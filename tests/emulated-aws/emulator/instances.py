@@ -10,18 +10,16 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from . import ACCOUNT, REGION, Values
+from . import REGION, Values
 from .wire import ApiError, Request, Response
 
 if TYPE_CHECKING:
     from .cloud import Cloud
+    from .groups import Group
     from .hardware import Machine
 
 SPOT_NOTICE = "meta-data/spot/instance-action"
 TOKEN_LIFE = "x-aws-ec2-metadata-token-ttl-seconds"
-AUTO_SCALING_ROLE = (
-    f"arn:aws:iam::{ACCOUNT}:role/aws-service-role/autoscaling.amazonaws.com/AWSServiceRoleForAutoScaling"
-)
 
 
 @dataclass(eq=False)
@@ -73,7 +71,7 @@ class Instance:
         return Response(404, {}, b"") if fact is None else Response(200, {}, fact.encode())
 
 
-def launch(cloud: Cloud, group: str, version: Values, instance_type: str, is_spot: bool, subnet: Values) -> Instance:
+def launch(cloud: Cloud, group: Group, version: Values, instance_type: str, is_spot: bool, subnet: Values) -> Instance:
     """Launches from a version of a launch template. If that names a network interface, its subnet wins."""
     ec2, data = cloud.backend.client("ec2"), version["LaunchTemplateData"]
     place: Values = {"SubnetId": subnet["SubnetId"], "DeleteOnTermination": True}
@@ -84,7 +82,7 @@ def launch(cloud: Cloud, group: str, version: Values, instance_type: str, is_spo
         (subnet,) = ec2.describe_subnets(SubnetIds=[found["SubnetId"]])["Subnets"]
         place = {"NetworkInterfaceId": interface}
     cloud.quotas.admit(instance_type, is_spot)
-    if not cloud.ec2.may_use_ebs_key(AUTO_SCALING_ROLE):
+    if not cloud.ec2.may_use_ebs_key(group.settings["ServiceLinkedRoleARN"]):
         raise ApiError("Client.InvalidKMSKey.InvalidState", "The KMS key provided is in an incorrect state.")
     tags = [one for one in data.get("TagSpecifications", []) if one["ResourceType"] == "instance"]
     shape = {"ImageId": data["ImageId"], "InstanceType": instance_type, "MinCount": 1, "MaxCount": 1}
@@ -110,7 +108,7 @@ def launch(cloud: Cloud, group: str, version: Values, instance_type: str, is_spo
     template["Version"] = str(version["VersionNumber"])
     where = {"subnet": subnet, "address": address, "interface": interface}
     who = {"role": role, "access_key": keys["AccessKeyId"], "metadata": metadata}
-    return Instance(id, group, instance_type, is_spot, data["ImageId"], template=template, **where, **who)
+    return Instance(id, group.name, instance_type, is_spot, data["ImageId"], template=template, **where, **who)
 
 
 def credentials(cloud: Cloud, profile: Values, instance: str) -> tuple[str, Values]:

@@ -25,7 +25,7 @@ KINDS = {
     "NAT gateway": ("ec2", "describe_nat_gateways", "NatGateways[?State != 'deleted'].NatGatewayId"),
     "network interface": ("ec2", "describe_network_interfaces", "NetworkInterfaces[].NetworkInterfaceId"),
     "parameter": ("ssm", "describe_parameters", "Parameters[].Name"),
-    "role": ("iam", "list_roles", "Roles[?!starts_with(Path, '/aws-service-role/')].RoleName"),
+    "role": ("iam", "list_roles", "Roles[].RoleName"),
     "subnet": ("ec2", "describe_subnets", "Subnets[].SubnetId"),
     "target group": ("elbv2", "describe_target_groups", "TargetGroups[].TargetGroupName"),
     "topic": ("sns", "list_topics", "Topics[].TopicArn"),
