@@ -72,7 +72,8 @@ fn pytest(
     if let Some(filter) = surroundings.filter {
         tests.args(["-k", filter]);
     }
-    tests.current_dir(package).envs(torch(surroundings)?.map(|python| (TORCH_PYTHON, python)));
+    let torch = if options == SOAK { torch(surroundings)? } else { None };
+    tests.current_dir(package).envs(torch.map(|python| (TORCH_PYTHON, python)));
     let (ended, output, mut tally) = watched(surroundings, "python-pytest", tests)?;
     // The filter of `soak` may be meant for another step.
     if options == SOAK
