@@ -125,7 +125,7 @@ fn policy(partition: &str, folders: &Folders) -> String {
     // The role's own policy names the keys, and lets only S3 use them.
     let mut statements =
         vec![json!({"Effect": "Allow", "Action": ["kms:Decrypt", "kms:GenerateDataKey"], "Resource": "*"})];
-    let writes = ["s3:PutObject", "s3:AbortMultipartUpload", "s3:DeleteObject"];
+    let writes = ["s3:PutObject", "s3:AbortMultipartUpload", "s3:DeleteObject", "s3:GetObjectVersion"];
     for (wanted, actions) in [(Use::Read, &["s3:GetObject"][..]), (Use::Write, &writes)] {
         let objects: Vec<String> = paths(wanted).map(|path| arn(path) + "*").collect();
         if !objects.is_empty() {

@@ -88,7 +88,7 @@ fn a_job_reaches_the_folders_of_its_owner_by_credentials_of_its_owner() {
     let expected = json!([
         {"Effect": "Allow", "Action": ["kms:Decrypt", "kms:GenerateDataKey"], "Resource": "*"},
         {"Effect": "Allow", "Action": ["s3:GetObject"], "Resource": objects},
-        {"Effect": "Allow", "Action": ["s3:PutObject", "s3:AbortMultipartUpload", "s3:DeleteObject"],
+        {"Effect": "Allow", "Action": ["s3:PutObject", "s3:AbortMultipartUpload", "s3:DeleteObject", "s3:GetObjectVersion"],
          "Resource": objects[..2]},
         {"Effect": "Allow", "Action": "s3:ListBucket", "Resource": "arn:aws:s3:::dev",
          "Condition": {"StringLike": {"s3:prefix": prefixes}}},
