@@ -46,6 +46,8 @@ def take(cloud: Cloud) -> set[tuple[str, str]]:
         found |= {(kind, id) for id in jmespath.search(path, result) or []}
     found |= {("policy", one["PolicyName"]) for one in cloud.client("iam").list_policies(Scope="Local")["Policies"]}
     kms = cloud.client("kms")
+    # Moto calls the keys that AWS manages customer-managed too.
+    managed = {one["TargetKeyId"] for one in kms.list_aliases()["Aliases"] if one["AliasName"].startswith("alias/aws/")}
     keys = [kms.describe_key(KeyId=one["KeyId"])["KeyMetadata"] for one in kms.list_keys()["Keys"]]
-    owned = [key for key in keys if key["KeyManager"] == "CUSTOMER" and key["KeyState"] != "PendingDeletion"]
-    return found | {("key", key["KeyId"]) for key in owned}
+    live = {key["KeyId"] for key in keys if key["KeyState"] != "PendingDeletion"}
+    return found | {("key", id) for id in live - managed}

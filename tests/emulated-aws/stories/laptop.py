@@ -57,9 +57,9 @@ class Laptop:
         return inventory.take(self.account) - self.before
 
     def assert_nothing_is_left(self) -> None:
-        assert not self.left()
+        assert not self.left(), self.left()
         assert not self.state.exists()
-        assert not self.account.permissions.denied
+        assert not self.account.permissions.denied, self.account.permissions.denied
 
     @property
     def _log(self) -> Path:
