@@ -1,6 +1,7 @@
 //! Converts a submitter's `JobSpec` to the scheduler's `JobSubmission`, and back.
 
 mod image;
+mod path;
 mod project;
 
 use std::collections::BTreeSet;
@@ -16,6 +17,7 @@ use proto::{
     v1::{Checkpoint, IndexRange, Input, JobSpec, LocalFile, Output, Resources, Rows, TaskArray},
 };
 
+use self::path::check_path;
 use crate::{
     auth::authorization,
     calls::Asker,
@@ -411,21 +413,6 @@ fn check_place(field: &str, url: &str, grid_prefix: &str) -> Result<(), Refusal>
         message,
         "use another prefix; what a task wrote is in `millgrid logs` and `millgrid job outputs`",
     ))
-}
-
-/// Paths stay below the task's directory.
-fn check_path(field: &str, path: &str) -> Result<(), Refusal> {
-    let hint = "give a path below the task's directory";
-    if path.is_empty() {
-        return Err(invalid(field, "an empty path", hint));
-    }
-    if path.starts_with('/') {
-        return Err(invalid(field, format!("the path `{path}` is absolute"), hint));
-    }
-    if path.split('/').any(|part| part == "..") {
-        return Err(invalid(field, format!("the path `{path}` contains `..`"), hint));
-    }
-    Ok(())
 }
 
 pub(crate) fn duration_ms(duration: Option<&prost_types::Duration>, field: &str) -> Result<Option<u64>, Refusal> {

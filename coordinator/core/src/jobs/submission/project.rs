@@ -7,7 +7,7 @@ use proto::{
     v1::{Archive, ArchiveFormat, Constraint, JobSpec, PythonEnvironment},
 };
 
-use super::check_path;
+use super::path::check_path;
 use crate::{jobs::archives, refusal::invalid};
 
 /// The constraint that keeps a job from older workers, which would ignore its archives and its environment. The same
