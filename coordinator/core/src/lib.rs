@@ -25,7 +25,7 @@ mod watches;
 mod workers;
 
 pub use crate::pools::{
-    declared::PoolDeclarations,
+    declarations::PoolDeclarations,
     fleet::{FLEET_CALL_MS, FleetDone, FleetHint, FleetOrder, FleetTask, PoolMetrics},
 };
 pub use crate::raft::replay::replay;

@@ -10,7 +10,7 @@ use proto::{
 use scheduler::{Archive, Backlog, Segment, Segments, State};
 
 use crate::pools::{
-    declared::PoolDeclarations,
+    declarations::PoolDeclarations,
     fleet::{FleetDone, FleetOrder},
 };
 

@@ -9,16 +9,12 @@ use std::collections::BTreeSet;
 
 use proto::internal::{Tick, command::Command};
 
-use self::{
-    declared::{Declared, PoolDeclarations},
-    fleet::FleetDone,
-    orders::Orders,
-    status::Look,
-};
+use self::{declarations::PoolDeclarations, declared::Declared, fleet::FleetDone, orders::Orders, status::Look};
 use crate::{core::context::Context, raft::proposals::Waiter};
 
 mod batches;
-pub(crate) mod declared;
+pub(crate) mod declarations;
+mod declared;
 mod demand;
 mod explain;
 pub(crate) mod fleet;
@@ -62,7 +58,7 @@ impl Pools {
 
     /// Takes a reading of the declared pools, for the leader's next tick.
     pub(crate) fn declare(&mut self, declarations: PoolDeclarations) {
-        self.declared.pending = Some(declarations);
+        self.declared.note(declarations);
     }
 
     /// Looks whether each pool has the machines that it should. `has_granted`: grants leave with the end of this batch.

@@ -12,7 +12,7 @@ const CLI: &str = "cli/src/";
 const CLI_TOP: [&str; 3] = ["commands", "slurm", "dev"];
 
 /// The structs that may have public fields: arguments and answers, not state.
-const RECORDS: [&str; 12] = [
+const RECORDS: [&str; 13] = [
     "Asker",
     "Audited",
     "Build",
@@ -23,6 +23,7 @@ const RECORDS: [&str; 12] = [
     "Metrics",
     "Parts",
     "Patterns",
+    "PoolDeclarations",
     "PoolMetrics",
     "Settings",
 ];

@@ -132,7 +132,7 @@ pub(crate) fn explain(
         ),
         None => None,
     };
-    let explanation = state.explain(request.job_id, ordinal, &context.ceilings());
+    let explanation = state.explain(request.job_id, ordinal, &state.ceilings(&context.settings().pools));
     let mut explanation = explanation.ok_or_else(|| refusal::job_not_found(request.job_id))?;
     staging::explain(context.state(), sessions.staging_of(request.job_id), ordinal, &mut explanation);
     pools::explain(context, needs, &mut explanation);
@@ -155,7 +155,8 @@ pub(crate) fn plan_jobs(context: &Context, asker: &Asker, request: v1::PlanJobsR
     if !jobs.is_empty() {
         context.state().check_submit(&asker.caller.name, &mut jobs)?;
     }
-    let plans = jobs.iter().map(|job| context.state().plan_job(job, &context.ceilings())).collect();
+    let ceilings = context.state().ceilings(&context.settings().pools);
+    let plans = jobs.iter().map(|job| context.state().plan_job(job, &ceilings)).collect();
     Ok(Response::PlanJobs(v1::PlanJobsResponse { plans }))
 }
 

@@ -2,30 +2,26 @@
 
 use std::collections::BTreeMap;
 
-use proto::internal::{DeclarePool, PoolDeclaration, command::Command};
+use proto::internal::{DeclarePool, command::Command};
 
+use super::declarations::PoolDeclarations;
 use crate::{core::context::Context, messages::Effect, raft::proposals::Waiter};
-
-/// A complete reading of the declarations. A declared pool that is missing from it is drained and deleted.
-#[derive(Debug, Clone, PartialEq)]
-pub struct PoolDeclarations {
-    /// The term in which this member led for the whole time of the reading. An older reading could undo what another
-    /// leader has applied since.
-    pub term: u64,
-    /// By the pool's name; `None` for an invalid declaration, which leaves its pool as it is.
-    pub pools: BTreeMap<String, Option<PoolDeclaration>>,
-}
 
 /// The leader's work on the declarations.
 #[derive(Debug, Default)]
 pub(super) struct Declared {
     /// The newest reading, until it is proposed.
-    pub pending: Option<PoolDeclarations>,
+    pending: Option<PoolDeclarations>,
     /// The refusals of the last reading, by pool, so that each is reported once.
     refusals: BTreeMap<String, String>,
 }
 
 impl Declared {
+    /// Keeps a reading for the next tick.
+    pub fn note(&mut self, reading: PoolDeclarations) {
+        self.pending = Some(reading);
+    }
+
     /// Proposes what has changed. A step that has to wait for another one follows with the next reading.
     pub fn tick(&mut self, context: &mut Context, term: u64) {
         // The rules of a new or upgraded grid are raised a moment later.

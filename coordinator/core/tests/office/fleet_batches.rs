@@ -69,6 +69,7 @@ fn the_machines_that_a_batch_lacks_are_given_up_together() {
 fn instances_that_fail_after_their_launch_are_explained() {
     let mut office = office(1);
     let start = calls(&mut office, 1, FleetTask::Start).remove(0);
+    assert!(explanation(&mut office).contains("(no worker has joined); pool `cpu` starts 1 machines"));
     answer(&mut office, &start, 1, "", None);
     let list = calls(&mut office, 11, FleetTask::List).remove(0);
     answer(&mut office, &list, 1, "", Some(&FleetHint::Trouble("InvalidKMSKey.InvalidState".to_owned())));
