@@ -24,8 +24,8 @@ Terraform = Callable[..., str]
 @pytest.fixture(scope="session")
 def terraform(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Terraform]:
     """Runs Terraform in a directory below `ROOT`, and returns its output. It works on a copy of the sources."""
-    program = shutil.which("terraform")
-    if program is None or provider.program() is None:
+    program = shutil.which("terraform") or ""
+    if not program or provider.program() is None:
         pytest.skip("terraform or its AWS provider isn't installed")
     home = tmp_path_factory.mktemp("terraform")
     shutil.copytree(ROOT, home / "terraform", ignore=shutil.ignore_patterns(".terraform*", "*.tfstate*"))
