@@ -99,7 +99,7 @@ class Grid:
     def start(self, config='declared_pools = "ssm:/lab/pools"'):
         """Starts the coordinator, or kills it and starts it again."""
         is_new = self.coordinator is None
-        if not is_new:
+        if self.coordinator:
             self.coordinator.kill()
         ports = zip(["listen", "peer_listen", "http_listen", "health_listen"], self._ports, strict=True)
         keys = {key: f"127.0.0.1:{port}" for key, port in ports}
@@ -142,8 +142,8 @@ class Grid:
         access = {"MILLGRID_ENDPOINT": self.url, "MILLGRID_CA": "ca.pem"}
         access |= {"MILLGRID_CERT": "ada.pem", "MILLGRID_KEY": "ada.key"}
         env = environment(self.home, {**self.aws.variables(), **access})
-        options = {"capture_output": True, "text": True, "timeout": TIMEOUT_SECONDS}
-        return subprocess.run(["millgrid", *words], cwd=self.home, env=env, check=False, **options)
+        command = ["millgrid", *words]
+        return subprocess.run(command, cwd=self.home, env=env, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
 
     def millgrid(self, *words):
         """The output of a command that must succeed."""
