@@ -156,7 +156,11 @@ pub(crate) fn plan_jobs(context: &Context, asker: &Asker, request: v1::PlanJobsR
         context.state().check_submit(&asker.caller.name, &mut jobs)?;
     }
     let ceilings = context.state().ceilings(&context.settings().pools);
-    let plans = jobs.iter().map(|job| context.state().plan_job(job, &ceilings)).collect();
+    let mut plans: Vec<_> = jobs.iter().map(|job| context.state().plan_job(job, &ceilings)).collect();
+    if context.ceilings().is_empty() {
+        // A worker of any size may join such a grid, so a submit wouldn't be refused either.
+        plans.iter_mut().for_each(|plan| plan.infeasible.clear());
+    }
     Ok(Response::PlanJobs(v1::PlanJobsResponse { plans }))
 }
 

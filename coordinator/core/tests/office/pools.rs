@@ -4,7 +4,7 @@ use coordinator_core::{CallId, FleetDone, FleetOrder, FleetTask, Input};
 use proto::internal::{call_request::Request, call_response::Response};
 use proto::v1::{
     AttemptKey, Capacity, DeletePoolRequest, ExplainJobRequest, IndexRange, JobSpec, MachinePrice, OpenSession,
-    PoolSettings, Role, SetPoolRequest, TaskArray, WaitReason, worker_message::Message as Up,
+    PlanJobsRequest, PoolSettings, Role, SetPoolRequest, TaskArray, WaitReason, worker_message::Message as Up,
 };
 
 use crate::{office::Office, sample};
@@ -352,4 +352,15 @@ fn the_work_of_a_queue_counts_beyond_the_jobs_that_are_looked_at() {
     set(&mut office, "cpu", PoolSettings { max: Some(0), ..PoolSettings::default() });
     (0..1_100).for_each(|_| submit(&mut office, 1));
     assert_eq!(office.core.state().work_for_a_machine("cpu", "", 0), (1_000, 1_100 * 600_000));
+}
+
+#[test]
+fn a_dry_run_accepts_what_a_submit_accepts_without_configured_ceilings() {
+    for mut office in [Office::leader(), office()] {
+        office.ask(3, Request::PlanJobs(PlanJobsRequest { specs: vec![sample::job()], edges: Vec::new() }));
+        match office.answers.pop() {
+            Some((_, Response::PlanJobs(answer))) => assert_eq!(answer.plans[0].infeasible, ""),
+            other => panic!("{other:?}"),
+        }
+    }
 }
