@@ -101,6 +101,7 @@ def script(template):
 def fetch(aws, template):
     """The release that a machine would download and accept."""
     found = re.search(r"--bucket '(.+)' --key '(.+)' \\\s+--version-id='(.+?)'", script(template))
+    assert found
     release = aws.client("s3").get_object(Bucket=found[1], Key=found[2], VersionId=found[3])["Body"].read()
     assert f"'{hashlib.sha256(release).hexdigest()}  release.tar.gz'" in script(template)
     return release
