@@ -211,6 +211,7 @@ def lock_of(*pinned: str, python: str = "") -> dict[str, Any]:
     return {"python": python or json.loads(millgrid.Env.of().lock())["python"], "pinned": pinned, "requirements": []}
 
 
+@pytest.mark.soak
 def test_without_uv_it_is_made_with_pip(tmp_path: Path) -> None:
     bare = tmp_path / "bare"
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", bare], check=True)

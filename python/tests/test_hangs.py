@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 
+@pytest.mark.soak
 def test_a_test_that_hangs_ends_the_run(tmp_path: Path, pytestconfig: pytest.Config) -> None:
     assert float(pytestconfig.getini("faulthandler_timeout")) > 0
     test = tmp_path / "test_stuck.py"

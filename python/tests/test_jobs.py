@@ -51,7 +51,9 @@ def test_a_job_is_found_again_by_its_number(client: millgrid.Client) -> None:
 def test_arrays_sweeps_and_rows_make_a_task_each(client: millgrid.Client) -> None:
     assert output(client.submit(["echo", "{index}"], array="0-6:3,9%2")) == ["0", "3", "6", "9"]
     assert output(client.submit(["echo", "{index}"], array=range(5, 8))) == ["5", "6", "7"]
-    assert output(client.submit(["echo", "{a}-{b}"], sweep={"a": "xy", "b": [1, 2]})) == ["x-1", "x-2", "y-1", "y-2"]
+    with pytest.warns(UserWarning, match="each letter"):
+        crossed = client.submit(["echo", "{a}-{b}"], sweep={"a": "xy", "b": [1, 2]})
+    assert output(crossed) == ["x-1", "x-2", "y-1", "y-2"]
     assert output(client.submit(["echo", "{a}-{b}"], sweep={"a": "xy", "b": [1, 2]}, zip=True)) == ["x-1", "y-2"]
     assert output(client.submit(["echo", "{line}"], each=["one", "", "{line} é"])) == ["one", "", "{line} é"]
     assert output(client.submit(["echo", "{row.n}"], each=({"n": n} for n in range(3)))) == ["0", "1", "2"]

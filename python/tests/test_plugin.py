@@ -32,7 +32,7 @@ TESTS = """
 """
 
 
-@pytest.mark.parametrize("asked", ["option", "variable"])
+@pytest.mark.parametrize("asked", ["option", pytest.param("variable", marks=pytest.mark.soak)])
 def test_one_grid_serves_a_session_and_is_gone_at_its_end(pytester: pytest.Pytester, asked: str) -> None:
     head = 'pytest_plugins = ["millgrid.pytest_plugin"]' if asked == "variable" else ""
     pytester.makeconftest(head)

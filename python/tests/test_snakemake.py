@@ -176,6 +176,7 @@ rule flaky:
     assert [client.job(job.id)._get().spec.resources.memory_mib for job in infos] == [200, 400]
 
 
+@pytest.mark.soak
 def test_what_is_stopped_by_ctrl_c_is_cancelled(client: millgrid.DevClient, tmp_path: Path) -> None:
     (tmp_path / "Snakefile").write_text(
         """
@@ -337,6 +338,7 @@ rule before:
     assert states == [("after", "succeeded"), ("before", "succeeded")]
 
 
+@pytest.mark.soak
 def test_what_cannot_work_says_so(client: millgrid.DevClient, tmp_path: Path) -> None:
     (tmp_path / "Snakefile").write_text("rule big:\n    output: 'x'\n    threads: 1000\n    shell: 'touch x'\n")
     ended = snakemake(client, tmp_path)

@@ -25,7 +25,7 @@ from checkpoints import Steps
 from millgrid import _checkpoints
 from millgrid.submitit import AutoExecutor, MillgridJob
 
-KINDS = ("debug", "local", "ours", "plugin")
+KINDS = ("debug", pytest.param("local", marks=pytest.mark.soak), "ours", "plugin")
 
 
 def make(kind: str, folder: Path, client: millgrid.DevClient) -> Any:

@@ -71,6 +71,7 @@ def test_a_source_distribution_makes_the_same_wheel(package: Path, tmp_path: Pat
     assert contents(pip_wheel(tmp_path / "wheel", source)) == contents(package)
 
 
+@pytest.mark.soak
 def test_the_wheel_of_the_programs_says_which_machines_they_run_on(programs: Path) -> None:
     assert re.fullmatch(r"millgrid_bin-[\d.]+-py3-none-manylinux_2_\d+_(x86_64|aarch64)\.whl", programs.name)
     with zipfile.ZipFile(programs) as archive:
@@ -90,6 +91,7 @@ def test_the_wheels_have_the_version_of_the_programs() -> None:
     assert found[0] == found[1] == found[2] and len(found[0]) == 1
 
 
+@pytest.mark.soak
 def test_both_wheels_alone_give_a_grid(package: Path, programs: Path, tmp_path: Path) -> None:
     venv.create(tmp_path / "venv", with_pip=True)
     bin = tmp_path / "venv/bin"

@@ -141,8 +141,8 @@ class Options(Needs, ImageOptions, ProjectOptions, total=False):
     array: str | int | range
     #: A task for each: strings are `{line}`, mappings and a data frame's rows are `{column}` and `{row.column}`.
     each: Iterable[str | Mapping[str, Any]]
-    #: A task for each combination of the values, `{name}`; the first name varies slowest. A string is read as
-    #: `--sweep` reads it: `001..003`, `0..1:0.1`, `a,b`.
+    #: A task for each combination of the values, `{name}`; the first name varies slowest. A range or a list in
+    #: a string is read as `--sweep` reads it: `001..003`, `0..1:0.1`, `a,b`.
     sweep: Mapping[str, Iterable[Any]]
     #: Pair the values of `sweep` instead of crossing them.
     zip: bool

@@ -22,7 +22,11 @@ _CALLER = 4
 
 
 def values(name: str, given: Iterable[Any]) -> list[Any]:
-    """The values of one parameter. A string is read as `--sweep` reads it: `0..9`, `001..003`, `a,b` or a JSON list."""
+    """The values of one parameter.
+
+    A range or a list in a string is read as `--sweep` reads it: `001..003`, `a,b` or JSON. Any other string is an
+    iterable of its letters.
+    """
     if not isinstance(given, Iterable):
         raise refuse("sweep", f"`{name}` needs a list of values, and has {given!r}", f"write `[{given!r}]`")
     if not isinstance(given, str):
@@ -35,6 +39,10 @@ def values(name: str, given: Iterable[Any]) -> list[Any]:
     if re.match(rf"{_NUMBER}\.\.", given):
         return [_word(word) for word in _range(given)]
     words = given.split(",")
+    if len(words) == 1:
+        if len(given) > 1:
+            warnings.warn(f"sweep: `{name}` takes each letter of {given!r}; write `[{given!r}]` for one", stacklevel=2)
+        return list(given)
     if not all(words) or any(re.match(rf"{_NUMBER}\.\.", word) for word in words):
         raise refuse("sweep", f"`{given}` has an empty value, or a range among its values", "pass a list instead")
     return [_word(word) for word in words]
