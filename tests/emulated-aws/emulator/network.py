@@ -181,7 +181,7 @@ class Network:
             (group,) = elb.describe_target_groups(TargetGroupArns=[arn])["TargetGroups"]
             ids = [zone["SubnetId"] for zone in described["AvailabilityZones"]]
             subnet = self._client("ec2").describe_subnets(SubnetIds=ids)["Subnets"][0]
-            host, is_public = next(self._hosts), described["Scheme"] == "internet-facing"
+            host, is_public = next(self._hosts), described.get("Scheme") != "internal"
             node = str(ipaddress.ip_network(subnet["CidrBlock"])[host])
             run("ip", "address", "replace", node, "dev", "vpc")
             front = str(ipaddress.ip_network(INTERNET)[host]) if is_public else node
