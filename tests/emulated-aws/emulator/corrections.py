@@ -10,7 +10,7 @@ from typing import Any
 import xmltodict
 from moto.ec2.models.instances import Instance
 from moto.ec2.models.launch_templates import LaunchTemplateBackend
-from moto.ec2.models.nat_gateways import NatGatewayBackend
+from moto.ec2.models.nat_gateways import NatGateway, NatGatewayBackend
 from moto.ec2.models.security_groups import SecurityGroupRule
 from moto.iam.access_control import PermissionResult
 from moto.iam.aws_managed_policies import aws_managed_policies_data
@@ -44,6 +44,9 @@ def release_interfaces(terminate: Callable[..., Any], instance: Any) -> Any:
 @wraps(NatGatewayBackend, "delete_nat_gateway")
 def delete_the_interface_of_a_gateway(delete: Callable[..., Any], backend: Any, *arguments: Any, **named: Any) -> Any:
     gateway = delete(backend, *arguments, **named)
+    for address in backend.addresses:
+        if address.eni is gateway._eni:
+            backend.disassociate_address(association_id=address.association_id)
     backend.enis.pop(gateway._eni.id, None)
     return gateway
 
@@ -87,4 +90,6 @@ def tag_a_new_bucket(create: Callable[..., Any], response: Any, *arguments: Any)
 FakeBucket.get_permission = lambda *_: PermissionResult.NEUTRAL
 # Terraform suspends versioning before it empties a bucket, and moto then takes delete markers for objects.
 FakeDeleteMarker.dispose = lambda *_: None
+# Without it, the provider reads neither the subnet nor the address of a gateway that it imports.
+NatGateway.availability_mode = "zonal"
 SecurityGroupRule.description = property(lambda rule: (rule.ip_range or rule.source_group).get("Description"))
