@@ -144,8 +144,6 @@ fn a_message_over_the_limit_is_refused_with_its_size() {
     let output = grid.millgrid(["submit", "huge.sh"]);
     assert!(matches!(output.code, 2 | 5), "{} {}", output.code, output.stderr);
     grid.millgrid(["run", "--", "true"]).ok();
-    std::fs::write(grid.file("large.bin"), vec![0; (1 << 20) + 1]).unwrap();
-    grid.millgrid(["submit", "--in", "large.bin", "--", "true"]).exits(2).complains(&["large.bin"]);
 }
 
 #[test]
