@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
+import signal
 import socket
 import subprocess
 import time
@@ -31,6 +33,16 @@ def environment(home, variables):
 
 def calls(aws, operation):
     return [call for call in list(aws.calls) if call.operation == operation]
+
+
+def kill_tree(pid):
+    with contextlib.suppress(OSError):
+        os.kill(pid, signal.SIGSTOP)
+        for children in Path(f"/proc/{pid}/task").glob("*/children"):
+            for child in children.read_text().split():
+                kill_tree(int(child))
+    with contextlib.suppress(OSError):
+        os.kill(pid, signal.SIGKILL)
 
 
 class Process:
@@ -72,8 +84,12 @@ class Worker:
         return False
 
     def power_off(self):
-        # SIGTERM ends the keeper too.
-        self.process.popen.terminate()
+        # The keeper and its tasks are made to outlive the agent.
+        self.process.kill()
+        for process in Path("/proc").glob("[0-9]*"):
+            with contextlib.suppress(OSError):
+                if bytes(self.state) in (process / "cmdline").read_bytes().split(b"\0"):
+                    kill_tree(int(process.name))
 
 
 class Grid:
@@ -123,8 +139,6 @@ class Grid:
         self.boots = False
         for worker in self.workers.values():
             worker.power_off()
-        for worker in self.workers.values():
-            worker.process.popen.wait(TIMEOUT_SECONDS)
         if self.coordinator:
             self.coordinator.kill()
             print(self.coordinator.output())
