@@ -58,7 +58,8 @@ folders";
 
 /// Verbs that call no coordinator, that only a task may call, that need a token, or whose purpose is to report an outage;
 /// and `task`, which needs a running task and has its own tests in `exec.rs`.
-const OTHERS: &str = "context config dev slurm cp man completions schema version logout progress notify login doctor support-bundle task";
+const OTHERS: &str = "context config dev aws slurm cp man completions schema version logout progress notify login doctor \
+    support-bundle task";
 
 fn start() -> Test {
     let grid = Grid::start(Options { workers: 1, ..Options::default() });
