@@ -19,7 +19,7 @@ ONE_WORKER = ["--pool", "cpu=m7i.xlarge:0..1"]
 FUNCTION = """
 import millgrid
 
-with millgrid.executor() as pool:
+with millgrid.Client() as client, client.executor() as pool:
     print(*pool.map(lambda number: number * number, range(4)))
 """
 
@@ -92,9 +92,11 @@ def test_a_public_grid_runs_functions_and_is_upgraded_under_load(account, laptop
     assert int(size) == (release / "millgrid-worker").stat().st_size
 
     laptop.terminal.follow("aws export")
-    run("terraform", "-chdir=lab-terraform", "fmt", "-check")
+    run("terraform", "-chdir=lab-terraform", "init")
+    exported = run("terraform", "-chdir=lab-terraform", "plan", "-no-color")
     laptop.millgrid(*DOWN)
     laptop.assert_nothing_is_left()
+    assert "No changes" in exported, exported
 
 
 @pytest.mark.soak
