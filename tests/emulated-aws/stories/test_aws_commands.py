@@ -103,7 +103,7 @@ def test_a_public_grid_runs_functions_and_is_upgraded_under_load(account, laptop
 def test_a_quota_of_five_vcpus_is_refused_beforehand(account, laptop):
     account.quotas.set_vcpus(5)
     refusal = laptop.millgrid(*UP, code=6)
-    assert "L-1216C47A" in refusal and "6 vCPUs" in refusal
+    assert "(L-1216C47A) is 5 vCPUs, but the grid needs 6" in refusal
     assert not laptop.left()
 
 
@@ -113,9 +113,10 @@ def test_up_says_why_a_launch_fails_and_machines_outlast_an_outage_of_ssm(accoun
     account.quotas.set_vcpus(5)
     account.faults.fail("servicequotas:*", "AccessDeniedException", 400)
     outage = account.faults.fail("ssm:*", machines_only=True)
-    up = laptop.start(*UP, *ONE_WORKER)
-    laptop.wait_for(up, "the failed launch is reported", lambda: "vCPU limit of 5" in laptop.output())
+    assert "vCPU limit of 5" in laptop.millgrid(*UP, *ONE_WORKER, code=1)
     account.quotas.set_vcpus(32)
+    up = laptop.start(*UP)
+    laptop.wait_for(up, "Terraform is done", lambda: "Waiting for the coordinators" in laptop.output())
 
     def failed(instance):
         log = next(account.logs.glob(f"*{instance.id}.log")).read_text()

@@ -20,4 +20,4 @@ def test_a_machine_that_cannot_be_prepared_powers_off_and_is_replaced(account):
 
     until("the group has another machine", lambda: set(account.instances) - {first.id})
     assert first.id not in account.instances
-    assert "cook" in next(account.logs.glob(f"*{first.id}.log")).read_text()
+    assert "invalid `role`" in next(account.logs.glob(f"*{first.id}.log")).read_text()
