@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use mutatis::Session;
 
 /// The inputs of each target. A count, unlike a time, gives the same verdict on every machine.
-const INPUTS: u64 = 1500;
+const INPUTS: u64 = 20_000;
 /// No input may take longer.
 const SLOW: Duration = Duration::from_secs(1);
 
