@@ -1,12 +1,20 @@
 //! The life cycle hooks of the machine's Auto Scaling group: the machine itself says when it may go on
 //! (docs.aws.amazon.com/autoscaling/ec2/userguide/lifecycle-hooks-overview.html).
 
-use std::time::Duration;
+use std::{convert::Infallible, time::Duration};
 
 use aws_sdk_autoscaling::Client;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
-use crate::aws::{self, AwsError};
+use crate::{
+    aws::{self, AwsError},
+    metadata::Metadata,
+};
+
+/// The metadata item that tells where the group is taking the machine.
+pub const TARGET_STATE: &str = "autoscaling/target-lifecycle-state";
+/// The target state of a machine that its group is terminating.
+pub const TERMINATED: &str = "Terminated";
 
 const GO_ON: &str = "CONTINUE";
 /// The number of heartbeats per heartbeat timeout.
@@ -86,6 +94,19 @@ impl Hooks {
             }
         }
         Ok(place)
+    }
+
+    /// Lets the machine go as soon as its group terminates it, for a machine that has nothing to hand over. Never returns.
+    pub async fn release_when_terminated(&self, period: Duration) -> Infallible {
+        let metadata = Metadata::new();
+        loop {
+            sleep(period).await;
+            if metadata.find(TARGET_STATE).await.is_ok_and(|target| target.as_deref() == Some(TERMINATED))
+                && let Err(error) = self.release(Passage::Out).await
+            {
+                tracing::warn!("{error}");
+            }
+        }
     }
 
     /// Sends heartbeats while a hook holds the machine. May be called often: it sends only when one is due.

@@ -16,6 +16,7 @@ use crate::{
     ec2::{Ec2, NewVolume},
     efs::{self, EfsError},
     files::{self, Account, NotWritten, PUBLIC},
+    hooks::Hooks,
     host::Host,
     metadata::{Facts, Metadata, NoMetadata},
     mounts::{self, Format, NotMounted},
@@ -111,10 +112,12 @@ pub async fn run(options: Options) -> Result<(), NotReady> {
         Err(error) => return Err(retries.give_up(error.into()).await),
     };
     let patience = Patience { limit: Duration::from_secs(options.patience), pause: retries.period };
+    let hooks = Hooks::new(facts.instance.clone(), &facts.region).await;
     let mut machine = Preparation { aws, host, facts, told, patience, failed_searches: 0 };
-    while let Err(error) = machine.prepare().await {
-        machine.failed_searches += u32::from(matches!(error, NotReady::NoVolume(NoVolume::Failing(_))));
-        retries.wait(error).await?;
+    // `watch` starts only on a prepared machine, and a hook would hold this one until its timeout.
+    tokio::select! {
+        never = hooks.release_when_terminated(retries.period) => match never {},
+        prepared = machine.prepare_with(&mut retries) => prepared?,
     }
     let ready = format!("this machine is ready: {}", machine.told.role.config_file());
     tracing::info!("{ready}");
@@ -198,6 +201,14 @@ struct Preparation {
 }
 
 impl Preparation {
+    async fn prepare_with(&mut self, retries: &mut Retries) -> Result<(), NotReady> {
+        while let Err(error) = self.prepare().await {
+            self.failed_searches += u32::from(matches!(error, NotReady::NoVolume(NoVolume::Failing(_))));
+            retries.wait(error).await?;
+        }
+        Ok(())
+    }
+
     async fn prepare(&self) -> Result<(), NotReady> {
         if let Err(error) = self.mount().await {
             // Without its disk the program would start on an empty folder; removing its configuration prevents the start.

@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use self::worker::{NotTold, Worker};
 use crate::{
     files,
-    hooks::{Hooks, LifeCycle, Passage},
+    hooks::{Hooks, LifeCycle, Passage, TARGET_STATE, TERMINATED},
     host::{Call, Host},
     metadata::{Metadata, NoMetadata},
     user_data::Role,
@@ -25,8 +25,6 @@ use crate::{
 
 /// The polling interval that AWS recommends for the two-minute Spot notice.
 const PERIOD_MS: u64 = 5_000;
-/// The target life cycle state of a machine that its group is terminating.
-const TERMINATED: &str = "Terminated";
 const UNIT: &str = "millgrid-coordinator.service";
 
 /// How it is called.
@@ -123,8 +121,7 @@ pub async fn run(options: Options) -> Result<(), NotWatching> {
 }
 
 async fn read(metadata: &Metadata) -> anyhow::Result<End> {
-    let (action, target) =
-        (metadata.find("spot/instance-action").await?, metadata.find("autoscaling/target-lifecycle-state").await?);
+    let (action, target) = (metadata.find("spot/instance-action").await?, metadata.find(TARGET_STATE).await?);
     Ok(end(action.as_deref(), target.as_deref())?)
 }
 
