@@ -129,7 +129,8 @@ fn main() -> ExitCode {
 }
 
 fn run(command: Command) -> anyhow::Result<ExitCode> {
-    let workspace = Workspace::open(command.profile())?;
+    let is_linted = matches!(command, Command::Test(_) | Command::Soak { .. } | Command::Day { .. });
+    let workspace = Workspace { is_linted, ..Workspace::open(command.profile())? };
     let interrupt = Interrupt::register()?;
     match command {
         Command::Demo(options) => demo::run(&workspace, &interrupt, &options),

@@ -24,6 +24,8 @@ pub struct Workspace {
     pub packages: Vec<Package>,
     /// The profile in which programs are built and looked up.
     pub profile: Profile,
+    /// Whether clippy compiles the members, so that a build also lints them; see `docs/design/builds.md`.
+    pub is_linted: bool,
 }
 
 /// A Cargo profile; see `docs/design/builds.md`.
@@ -87,7 +89,7 @@ impl Workspace {
         let metadata: Value = serde_json::from_slice(&output.stdout).context("`cargo metadata` is no JSON")?;
         let target = metadata["target_directory"].as_str().context("`cargo metadata` names no target folder")?.into();
         let packages = metadata["packages"].as_array().map(Vec::as_slice).unwrap_or_default();
-        Ok(Self { root, target, packages: packages.iter().map(package).collect(), profile })
+        Ok(Self { root, target, packages: packages.iter().map(package).collect(), profile, is_linted: false })
     }
 
     /// Cargo at the root, without what an outer cargo put into the environment: build scripts that watch those
@@ -95,6 +97,9 @@ impl Workspace {
     pub fn cargo<const N: usize>(&self, arguments: [&str; N]) -> Command {
         let mut command = cargo_in(&self.root);
         command.args(arguments);
+        if self.is_linted {
+            command.env("RUSTC_WORKSPACE_WRAPPER", "clippy-driver");
+        }
         command
     }
 

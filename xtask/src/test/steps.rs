@@ -53,9 +53,8 @@ pub const STEPS: &[Step] = &[
     Step { name: "fmt", about: "cargo fmt --check", run: fmt },
     Step { name: "ruff", about: "lints, formatting and types of Python files", run: ruff::run },
     Step { name: "deny", about: "cargo deny: licences, sources, advisories", run: deny::run },
-    Step { name: "clippy", about: "cargo clippy, warnings denied", run: clippy },
-    Step { name: "doc", about: "cargo doc, warnings denied", run: doc },
     Step { name: "build", about: "the programs and their tests", run: build },
+    Step { name: "clippy", about: "the build has no warning of rustc or clippy", run: clippy },
     Step { name: "compat", about: "the interface of the last release still exists", run: compat::run },
     Step { name: "docs", about: "the manual: generated pages, links and search", run: docs::check },
     Step { name: "units", about: "the tests of every crate", run: units },
@@ -74,6 +73,7 @@ pub const SOAK: &[Step] = &[
     Step { name: "infrastructure", about: "long stories on the emulated AWS", run: infrastructure::soak },
     Step { name: "simulation", about: "every planted bug", run: simulation::soak },
     Step { name: "release", about: "a release with its bill of materials", run: release::soak },
+    Step { name: "doc", about: "cargo doc, warnings denied", run: doc },
 ];
 
 /// The version of uv that builds the tests' Python environments.
@@ -108,27 +108,39 @@ fn fmt(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     plain(surroundings, "fmt", surroundings.workspace.cargo(["fmt", "--all", "--check"]))
 }
 
+/// Clippy has compiled the workspace, and cargo repeats the warnings of a crate that is up to date.
 fn clippy(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    let mut tally = Tally::default();
-    // `--all-targets` leaves out a test program with `test = false`.
-    for (name, targets) in [("clippy", "--all-targets"), ("clippy-soak", "--test=soak")] {
-        let mut clippy = surroundings.workspace.cargo(["clippy", "--workspace", "--locked", "--bins", targets]);
-        clippy.args(["--", "-D", "warnings"]);
-        tally.add(&plain(surroundings, name, clippy)?);
+    let (ended, output) = logged(surroundings, "clippy", &mut build_all(surroundings.workspace))?;
+    if ended == Ended::Success && !output.lines().any(is_warning_count) {
+        return Ok(Tally::PASSED);
     }
-    Ok(tally)
+    show(surroundings, "clippy", ended, &output);
+    Ok(Tally::FAILED)
+}
+
+/// Whether this is the line by which cargo sums up the warnings of a crate.
+fn is_warning_count(line: &str) -> bool {
+    line.contains("warning") && line.contains(") generated ")
 }
 
 fn doc(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+    if !surroundings.selects("doc") {
+        return Ok(Tally::default());
+    }
     let mut doc = surroundings.workspace.cargo(["doc", "--workspace", "--locked", "--no-deps", "--keep-going"]);
     doc.env("RUSTDOCFLAGS", "-D warnings");
     plain(surroundings, "doc", doc)
 }
 
 fn build(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    let mut build = with_tests(surroundings.workspace, "build");
-    build.args(["--bins", "--tests"]);
-    plain(surroundings, "build", build)
+    plain(surroundings, "build", build_all(surroundings.workspace))
+}
+
+fn build_all(workspace: &Workspace) -> Command {
+    let mut build = with_tests(workspace, "build");
+    // `--tests` leaves out a test program with `test = false`.
+    build.args(["--bins", "--examples", "--tests", "--test=soak", "--keep-going"]);
+    build
 }
 
 /// Cargo, for a verb that compiles tests. With the features of single packages, half of all crates would be compiled again.
