@@ -49,7 +49,8 @@ def _types(scope: str, messages: Any, enums: Any) -> Iterator[str]:
 
 def terraform(checkout: Path) -> Iterator[str]:
     """Yields the variables and outputs of every module."""
-    for module in [checkout / "terraform", *checkout.glob("terraform/modules/*")]:
+    types: dict[tuple[str, str], str] = {}
+    for module in [*checkout.glob("terraform/modules/*"), checkout / "terraform"]:
         scope = f"terraform {module.relative_to(checkout / 'terraform')}"
         required = []
         for file in module.glob("*.tf"):
@@ -61,7 +62,11 @@ def terraform(checkout: Path) -> Iterator[str]:
             yield from (f"{scope} output {name}" for name, _ in _blocks(document, "output"))
             for name, body in _blocks(document, "variable"):
                 yield f"{scope} variable {name}"
-                for attribute, optional in re.findall(r"(\w+) *= *(optional\()?", body.get("type", "")):
+                kind = types[module.name, name] = body.get("type", "")
+                # The root module passes such a variable on, and modules/grid checks it.
+                if module.name == "terraform" and kind.strip("${}") == "any":
+                    kind = types.get(("grid", name), kind)
+                for attribute, optional in re.findall(r"(\w+) *= *(optional\()?", kind):
                     yield f"{scope} variable {name} attribute {attribute}"
                     if optional:
                         yield f"{scope} variable {name} attribute {attribute} is optional"

@@ -90,7 +90,7 @@ def test_the_manual_names_only_metrics_that_exist():
 
 
 def test_every_cloudwatch_metric_is_documented():
-    of_grids = found_in(r'\("(\w+)", "(?:Count|Bytes|Seconds)",', "coordinator/server/src/telemetry")
+    of_grids = found_in(r'\(\s*"(\w+)",\s+StandardUnit::', "coordinator/server/src/telemetry")
     of_pools = found_in(r'\n +\("([A-Z]\w+)", ', "machine/src/metrics.rs")
     assert of_grids | of_pools == set(re.findall(r"^\| `([A-Z]\w+)` ", page("reference/metrics.md"), re.MULTILINE))
 

@@ -63,7 +63,7 @@ pub enum Verb {
         /// The endpoint
         endpoint: String,
         /// Be the background process that all commands share
-        #[arg(long)]
+        #[arg(long, hide = true)]
         serve: bool,
     },
 }
