@@ -69,8 +69,11 @@ fn a_project_and_local_inputs_reach_tasks_as_they_were_submitted() {
     let reused = "millgrid submit --wait -o json --reuse --ship . --out 'lib/word=s3://dev/{job}/' -- true";
     let reused = |before: &str| shell(&format!("{before}; {reused}")).ok().json()["reused"].is_object();
     assert_eq!([reused("true"), reused("true"), reused("echo three > lib/word")], [false, true, false]);
-    let nested = "millgrid run --cpus 0.5 --ship . -- sh -c 'echo four > lib/word; millgrid run --ship . -- ./main.sh'";
-    assert_eq!(shell(nested).ok().stdout, "four\n");
+    // The build folder may be closed to the task's user.
+    grid.put("in/millgrid", fs::read(grid.bare_command().get_program()).unwrap());
+    let inner = "install millgrid ~; rm -f millgrid; echo four > lib/word; ~/millgrid run --ship . -- ./main.sh";
+    let nested = format!("millgrid run --cpus 0.5 --ship . --in s3://dev/in/millgrid -- sh -ec '{inner}'");
+    assert_eq!(shell(&nested).ok().stdout, "four\n");
     let layout = Layout::new(grid.object("tool"));
     layout.image(&[&layout.layer(PROGRAMS)], serde_json::json!({ "WorkingDir": "/app" }));
     let flow =

@@ -50,7 +50,9 @@ fn an_environment_is_built_once_and_imports_the_submitted_code() {
 
     grid.shell("touch broken; echo '# changed' >> pyproject.toml").ok();
     let failed = grid.shell("millgrid run --ship . --uv --array 1-8 -- true").exits(125);
-    assert_eq!(printed(&failed, "the backend is broken").len(), 1, "{}", failed.stderr);
+    // The job's summary quotes only the beginning of the message.
+    let builds = printed(&failed, "the backend is broken").into_iter().filter(|line| line.ends_with(" of uv"));
+    assert_eq!(builds.count(), 1, "{}", failed.stderr);
     failed.complains(&["can't build the Python environment"]);
     assert!(grid.millgrid(["explain", "last"]).ok().stdout.contains("the backend is broken"));
 }

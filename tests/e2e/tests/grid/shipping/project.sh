@@ -33,7 +33,7 @@ def wheel(directory, name, files):
 
 def build_editable(directory, *_):
     if os.path.exists("broken"):
-        raise SystemExit(f"the backend is broken in build {uuid.uuid4()}")
+        raise SystemExit(f"the backend is broken in build {uuid.uuid4()} of uv")
     return wheel(directory, "demo", {"demo.pth": os.path.abspath("src")})
 
 def build_wheel(directory, *_):
