@@ -12,7 +12,7 @@ import shutil
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -249,7 +249,11 @@ def test_uv_and_requirements_choose_the_environment(tmp_path: Path, monkeypatch:
 def test_wrong_options_are_refused_for_programs_and_functions(
     client: millgrid.Client, options: Any, field: str, problem: str
 ) -> None:
-    for submit in (lambda: client.submit(["true"], **options), lambda: millgrid.remote(**options)(abs).map([1])):
+    submits: list[Callable[[], object]] = [
+        lambda: client.submit(["true"], **options),
+        lambda: millgrid.remote(**options)(abs).map([1]),
+    ]
+    for submit in submits:
         with pytest.raises(millgrid.InvalidArgument, match=re.escape(problem)) as refused:
             submit()
         assert refused.value.field == field
