@@ -4,6 +4,7 @@
 
 pub mod array;
 pub mod duration;
+pub mod moment;
 pub mod needs;
 pub mod numbers;
 pub mod pairs;

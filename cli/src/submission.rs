@@ -20,3 +20,4 @@ pub mod script;
 pub mod send;
 pub mod stdin;
 pub mod upload;
+pub mod workload;

@@ -16,12 +16,7 @@ use crate::{
     outcome::Outcome,
     output,
     progress::Progress,
-    submission::{
-        build::{self, Words},
-        image, job_file, missing,
-        options::Options,
-        send, stdin,
-    },
+    submission::{image, missing, send, stdin, workload::Workload},
     terminal::tell,
     view,
 };
@@ -49,9 +44,7 @@ const STDIN: &str = "`submit` doesn't pass stdin to the job: give it a file with
 )]
 pub struct Args {
     #[command(flatten)]
-    given: job_file::Given,
-    #[command(flatten)]
-    options: Options,
+    workload: Workload,
     /// Idempotency key: submitting again with the same ID returns the same job
     #[arg(long, value_name = "ID", help_heading = "Job")]
     request_id: Option<String>,
@@ -64,32 +57,19 @@ pub struct Args {
     /// Like --wait, and print the tasks' output
     #[arg(long, env = "MILLGRID_SUBMIT_FOLLOW", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue, help_heading = "Job")]
     follow: bool,
-    /// Script to upload and run (- is stdin), and its arguments
-    #[arg(value_name = "SCRIPT", help_heading = "Job")]
-    script: Vec<String>,
-    /// Command to run on a worker, and its arguments
-    #[arg(last = true, value_name = "COMMAND", help_heading = "Job")]
-    command: Vec<String>,
 }
 
 /// Submits, and waits if asked to.
 pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
-    if let Some(file) = args.given.file.clone() {
-        return flow::run(&file, args, context).await;
+    let mut jobs = args.workload.clone().build(context).await?;
+    if let Some(file) = args.workload.given.file.clone() {
+        return flow::run(&file, jobs, args, context).await;
     }
-    if !args.given.set.is_empty() {
-        return Err(Failure::usage("set", "it sets a variable of a job file, but no job file is given")
-            .hint("name one, `-f job.toml`"));
-    }
-    let reads_stdin = args.script.first().is_some_and(|script| script == "-") || args.options.reads_stdin();
-    let words = Words { script: args.script, command: args.command };
-    let mut built = build::build(args.options, words, context.config.queue.as_deref())?;
-    send::place(&mut built, context).await?;
-    built.notes.iter().for_each(|note| context.note(note));
     let grid = context.grid()?;
     if args.plan {
-        return plan::show(vec![built], &[], &[0], &grid, context).await;
+        return plan::show(jobs, &grid, context).await;
     }
+    let built = jobs.jobs.remove(0);
     let has_image = built.spec.image.is_some();
     let job = send::send(built, args.request_id, &grid, context).await?;
     if has_image {
@@ -99,7 +79,7 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
         context.note(&format!("this request was accepted before, as job {}", job.id));
     }
     // Checked last, so that the writer of a pipe has had time to write.
-    if !reads_stdin && stdin::is_given() {
+    if !args.workload.reads_stdin() && stdin::is_given() {
         context.note(STDIN);
     }
     settle(&job, args.wait, args.follow, context, &grid).await

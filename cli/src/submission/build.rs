@@ -195,6 +195,9 @@ pub fn assemble(
         grace: options.grace.map(proto_duration),
         ..JobSpec::default()
     };
+    if options.scheduled {
+        spec.labels.insert(placeholders::SCHEDULE_LABEL.to_owned(), String::new());
+    }
     check(&spec, &sources)?;
     notes.extend(Overwrites::of_array(&spec));
     let mut first_rows = Vec::new();

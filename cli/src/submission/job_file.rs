@@ -8,6 +8,7 @@ pub mod export;
 mod fields;
 mod flow;
 mod job;
+mod schedule;
 mod vars;
 
 #[cfg(test)]
@@ -18,6 +19,7 @@ use std::path::{Path, PathBuf};
 use proto::v1::submit_jobs_request::Edge;
 use toml::de::{DeTable, DeValue};
 
+pub use self::schedule::ScheduleTable;
 use self::{
     document::{Document, Entry, Field, entries, unknown},
     vars::Vars,
@@ -68,6 +70,8 @@ pub struct Flow {
     pub positions: Vec<usize>,
     /// The name of this request, if the file has one.
     pub request_id: Option<String>,
+    /// The file's `[schedule]`, if it has one.
+    pub schedule: Option<ScheduleTable>,
 }
 
 /// Reads a file, `-` being stdin. `above` are options of the command line, `queue` is the configuration's.
@@ -103,8 +107,9 @@ fn of_text(
     order.iter().enumerate().for_each(|(position, job)| positions[*job] = position);
     let mut jobs: Vec<Option<Built>> = Vec::with_capacity(top.jobs.len());
     let (mut chunks, mut bytes) = (Chunks::default(), 0);
+    let scheduled = above.scheduled || top.schedule.is_some();
     for job in top.jobs {
-        let (place, above) = (job.place, Options { name: None, ..above.clone() });
+        let (place, above) = (job.place, Options { name: None, scheduled, ..above.clone() });
         let built = build::assemble(above.over(job.options), job.script, job.command, queue);
         let mut built =
             built.map_err(|failure| failure.in_file(|option| place.of(document, option), job::in_its_words))?;
@@ -136,7 +141,7 @@ fn of_text(
     }
     let mut jobs: Vec<Built> = order.into_iter().filter_map(|job| jobs[job].take()).collect();
     jobs[0].chunks = chunks;
-    Ok(Flow { jobs, edges, positions, request_id: top.request_id })
+    Ok(Flow { jobs, edges, positions, request_id: top.request_id, schedule: top.schedule })
 }
 
 /// The file's `vars`, overridden by `--set`.
@@ -156,6 +161,7 @@ fn variables(document: Document<'_>, table: &DeTable<'_>, set: &[(String, String
 struct Top<'d> {
     jobs: Vec<job::Job<'d>>,
     declared: Vec<String>,
+    schedule: Option<ScheduleTable>,
     request_id: Option<String>,
 }
 
@@ -167,9 +173,10 @@ impl<'d> Top<'d> {
         folder: &Path,
         above: &Options,
     ) -> Result<Self, Failure> {
-        const OWN: [&str; 6] = ["schema", "name", "vars", "request_id", "defaults", "job"];
+        const OWN: [&str; 7] = ["schema", "name", "vars", "request_id", "schedule", "defaults", "job"];
         let (mut name, mut request_id, mut declared) = (above.name.clone(), None, Vec::new());
         let (mut shared, mut defaults, mut jobs) = (Options::default(), None, Vec::new());
+        let mut schedule = None;
         let all = entries(table, document, "", vars);
         // Each job gets a copy of the shared fields.
         let mut shared_bytes = 0;
@@ -189,6 +196,7 @@ impl<'d> Top<'d> {
                 "name" => name = name.or(Some(field.text()?)),
                 "vars" => declared = field.entries()?.into_iter().map(|entry| entry.key.to_owned()).collect(),
                 "request_id" => request_id = Some(field.text()?),
+                "schedule" => schedule = Some(ScheduleTable::read(field)?),
                 "defaults" => defaults = Some(field.clone()),
                 "job" => match field.value.get_ref() {
                     DeValue::Array(all) if all.len() > MAX_JOBS => {
@@ -222,6 +230,7 @@ impl<'d> Top<'d> {
             let shared_places = all.iter().chain(&defaults).cloned().collect();
             job::Job::read(field, shared.clone(), name.as_deref(), shared_places, folder)
         };
-        Ok(Self { jobs: jobs.iter().map(read).collect::<Result<_, _>>()?, declared, request_id })
+        let schedule = schedule.map(|table| ScheduleTable { name: table.name.or_else(|| name.clone()), ..table });
+        Ok(Self { jobs: jobs.iter().map(read).collect::<Result<_, _>>()?, declared, schedule, request_id })
     }
 }

@@ -176,6 +176,9 @@ pub struct Options {
     /// The image to run in.
     #[command(flatten)]
     pub image: Image,
+    /// Whether the job is part of a schedule, and so has the placeholder `{slot}`.
+    #[arg(skip)]
+    pub scheduled: bool,
 }
 
 impl Options {
@@ -249,6 +252,7 @@ impl Options {
             chdir: self.chdir.or(script.chdir),
             project: self.project.over(script.project),
             image: self.image.over(script.image),
+            scheduled: self.scheduled,
         }
     }
 }

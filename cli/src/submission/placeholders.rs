@@ -7,13 +7,22 @@ use proto::{template, v1::JobSpec};
 use crate::{failure::Failure, grammar::words};
 
 /// Names that every task has a value for.
-pub const ALWAYS: [&str; 4] = ["index", "job", "attempt", proto::task_id::PLACEHOLDER];
+const ALWAYS: [&str; 4] = ["index", "job", "attempt", proto::task_id::PLACEHOLDER];
+/// The same for the jobs of a schedule.
+const SCHEDULED: [&str; 6] = ["index", "job", "attempt", proto::task_id::PLACEHOLDER, "slot", "slot.date"];
+/// The label of a schedule's jobs. It marks them until they are sent; the grid gives it its value.
+pub const SCHEDULE_LABEL: &str = "millgrid/schedule";
 /// Names that a message lists.
 const LISTED: usize = 12;
 
+/// The placeholders that have a value in every task of this job.
+pub fn built_in(spec: &JobSpec) -> &'static [&'static str] {
+    if spec.labels.contains_key(SCHEDULE_LABEL) { &SCHEDULED } else { &ALWAYS }
+}
+
 /// Checks all texts of a job in which placeholders stand; `named` are those that its rows have a value for.
 pub fn check(spec: &JobSpec, named: &[String]) -> Result<(), Failure> {
-    let known = || ALWAYS.into_iter().chain(named.iter().map(String::as_str));
+    let known = || built_in(spec).iter().copied().chain(named.iter().map(String::as_str));
     let lookup: BTreeSet<&str> = known().collect();
     for (place, text) in texts(spec) {
         let unknown = template::placeholders(text).into_iter().find(|name| !lookup.contains(name));
@@ -21,6 +30,7 @@ pub fn check(spec: &JobSpec, named: &[String]) -> Result<(), Failure> {
         let failure = Failure::usage(place, format!("the placeholder `{{{name}}}` has no value; {}", list(known())));
         let hint = match (name, words::nearest(name, known())) {
             ("line", _) => "it needs `--each-line`".to_owned(),
+            ("slot" | "slot.date", _) => "only the jobs of `millgrid schedule set` have it".to_owned(),
             (_, Some(near)) => format!("did you mean `{{{near}}}`?"),
             _ => format!("write `{{{{{name}}}}}` for literal braces"),
         };

@@ -82,6 +82,8 @@ struct Writer<'a> {
     option: &'static str,
     /// The sources of the job's inputs that depend on the row.
     sources: Vec<&'a str>,
+    /// The placeholders that a column of the same name doesn't fill.
+    built_in: &'static [&'static str],
     chunks: &'a mut Chunks,
     chunk: Vec<u8>,
     rows: u32,
@@ -94,14 +96,15 @@ struct Writer<'a> {
 
 impl<'a> Writer<'a> {
     fn new(option: &'static str, spec: &'a JobSpec, chunks: &'a mut Chunks) -> Self {
-        let has_column =
-            |source: &&str| template::placeholders(source).iter().any(|name| !placeholders::ALWAYS.contains(name));
+        let built_in = placeholders::built_in(spec);
+        let has_column = |source: &&str| template::placeholders(source).iter().any(|name| !built_in.contains(name));
         let sources = spec.inputs.iter().map(|input| input.source.as_str()).filter(has_column).collect();
         let chunk = Vec::with_capacity(CHUNK_BYTES);
         let (blob, rows_in_chunk, first) = (Blob::default(), Vec::new(), Vec::new());
         Self {
             option,
             sources,
+            built_in,
             chunks,
             chunk,
             rows: 0,
@@ -119,7 +122,7 @@ impl<'a> Writer<'a> {
             return Err(too_long(self.option, &place()));
         }
         if !self.sources.is_empty()
-            && let Err(problem) = check_sources(&self.sources, row)
+            && let Err(problem) = check_sources(&self.sources, self.built_in, row)
         {
             return Err(Failure::usage(self.option, format!("{}: {problem}", place()))
                 .hint("fill in the value, or submit such rows as a job of their own, without this input"));
@@ -166,12 +169,12 @@ impl<'a> Writer<'a> {
 }
 
 /// Refuses a row that leaves the source of an input empty, or cuts it down to a prefix with everything below it.
-fn check_sources(sources: &[&str], row: &str) -> Result<(), String> {
+fn check_sources(sources: &[&str], built_in: &[&str], row: &str) -> Result<(), String> {
     let row = Row::parse(row).unwrap_or_default();
     for source in sources {
         let mut empty = None;
         let filled = template::fill(source, |name| {
-            let value = row.get(name).filter(|_| !placeholders::ALWAYS.contains(&name))?;
+            let value = row.get(name).filter(|_| !built_in.contains(&name))?;
             if value.is_empty() {
                 empty = Some(name.to_owned());
             }
@@ -255,7 +258,7 @@ fn remark(spec: &JobSpec, columns: &[String]) -> Vec<String> {
     let is_written = |form: String| placeholders::texts(spec).any(|(_, text)| text.contains(&form));
     let is_used = |name: &str| placeholders::used(spec).any(|used| used == name);
     let note = |column: &String| {
-        if placeholders::ALWAYS.contains(&column.as_str()) {
+        if placeholders::built_in(spec).contains(&column.as_str()) {
             return (is_used(column) && !is_used(&format!("row.{column}"))).then(|| {
                 format!(
                     "`{{{column}}}` is the built-in placeholder; write `{{row.{column}}}` for the column of this name"

@@ -31,20 +31,31 @@ pub async fn send(
 
 /// Submits several jobs, all or none; in the order in which they are given.
 pub async fn send_all(
-    mut jobs: Vec<Built>,
+    jobs: Vec<Built>,
     edges: Vec<Edge>,
     request_id: Option<String>,
     grid: &client::Grid,
     context: &context::Context,
 ) -> Result<Vec<Job>, Failure> {
     let request_id = named(request_id)?;
+    let specs = store(jobs, grid, context).await?;
+    Ok(grid.jobs().submit_all(SubmitJobsRequest { request_id, specs, edges }).await?.jobs)
+}
+
+/// Uploads the rows, files and archives of jobs, and returns the specs that refer to them.
+pub async fn store(
+    mut jobs: Vec<Built>,
+    grid: &client::Grid,
+    context: &context::Context,
+) -> Result<Vec<JobSpec>, Failure> {
     complete(&mut jobs, grid, context).await?.upload(grid, context).await?;
     let mut specs = Vec::with_capacity(jobs.len());
-    for Built { spec, chunks, .. } in jobs {
+    for Built { mut spec, chunks, .. } in jobs {
         upload::upload(grid, chunks).await?;
+        spec.labels.remove(placeholders::SCHEDULE_LABEL);
         specs.push(spec);
     }
-    Ok(grid.jobs().submit_all(SubmitJobsRequest { request_id, specs, edges }).await?.jobs)
+    Ok(specs)
 }
 
 /// A dry run of [`send_all`], which uploads nothing. It fails where that would, but a job that fits no pool has a plan

@@ -10,28 +10,13 @@ use crate::{
     context::Context,
     failure::Failure,
     globals::Format,
-    submission::{
-        job_file::{self, Flow},
-        send,
-    },
+    submission::{job_file::Flow, send},
     view,
 };
 
 /// Submits what the file says, and waits if asked to.
-pub async fn run(file: &Path, args: Args, context: &Context) -> Result<u8, Failure> {
-    if let Some(word) = args.script.first().or(args.command.first()) {
-        return Err(Failure::usage(
-            "file",
-            format!("a job file can't be combined with a command or script (`{word}`)"),
-        )
-        .hint("use only one of them"));
-    }
-    let flow = job_file::read(file, &args.given.set, &args.options, context.config.queue.as_deref())?;
-    let Flow { mut jobs, edges, positions, request_id } = flow;
-    for built in &mut jobs {
-        send::place(built, context).await?;
-    }
-    positions.iter().flat_map(|position| &jobs[*position].notes).for_each(|note| context.note(note));
+pub async fn run(file: &Path, flow: Flow, args: Args, context: &Context) -> Result<u8, Failure> {
+    let jobs = &flow.jobs;
     let several = jobs.len() > 1;
     if several && args.follow {
         return Err(Failure::usage("follow", format!("{} has {} jobs", file.display(), jobs.len()))
@@ -43,8 +28,9 @@ pub async fn run(file: &Path, args: Args, context: &Context) -> Result<u8, Failu
     }
     let grid = context.grid()?;
     if args.plan {
-        return plan::show(jobs, &edges, &positions, &grid, context).await;
+        return plan::show(flow, &grid, context).await;
     }
+    let Flow { jobs, edges, positions, request_id, .. } = flow;
     let submitted = send::send_all(jobs, edges, args.request_id.or(request_id), &grid, context).await?;
     let in_file_order = positions.iter().map(|position| submitted.get(*position).cloned());
     let submitted: Vec<Job> = in_file_order.collect::<Option<_>>().ok_or_else(|| Failure::local("jobs are missing"))?;

@@ -1,28 +1,21 @@
 //! `--plan`: what would become of jobs. Nothing is stored or submitted.
 
-use proto::v1::submit_jobs_request::Edge;
-
 use crate::{
     context::Context,
     failure::Failure,
     globals::Format,
     output,
-    submission::{build::Built, preview, send},
+    submission::{job_file::Flow, preview, send},
     view::plan::Plan,
 };
 
-/// Shows the plans of jobs in the order of `positions`.
-pub async fn show(
-    mut jobs: Vec<Built>,
-    edges: &[Edge],
-    positions: &[usize],
-    grid: &client::Grid,
-    context: &Context,
-) -> Result<u8, Failure> {
-    let answers = send::plan(&mut jobs, edges, grid, context).await?;
+/// Shows the plans of jobs in the order in which they were written.
+pub async fn show(flow: Flow, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {
+    let Flow { mut jobs, edges, positions, .. } = flow;
+    let answers = send::plan(&mut jobs, &edges, grid, context).await?;
     let several = jobs.len() > 1;
     let mut plans = Vec::with_capacity(jobs.len());
-    for position in positions {
+    for position in &positions {
         let (built, plan) = (&jobs[*position], &answers[*position]);
         let spec = &built.spec;
         if !plan.infeasible.is_empty() {

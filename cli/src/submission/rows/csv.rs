@@ -19,7 +19,7 @@ pub(super) fn read(
     spec: &JobSpec,
     writer: &mut Writer<'_>,
 ) -> Result<Found, Failure> {
-    let used = placeholders::used(spec).filter(|name| !placeholders::ALWAYS.contains(name));
+    let used = placeholders::used(spec).filter(|name| !placeholders::built_in(spec).contains(name));
     let mut wanted: Vec<&str> = used.map(|name| name.strip_prefix("row.").unwrap_or(name)).collect();
     wanted.sort_unstable();
     wanted.dedup();

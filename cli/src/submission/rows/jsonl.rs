@@ -13,7 +13,7 @@ const MAX_BLANK_BYTES: usize = 1 << 20;
 
 pub(super) fn read(input: &mut Input, spec: &JobSpec, writer: &mut Writer<'_>) -> Result<Found, Failure> {
     let mut needed: BTreeSet<&str> = placeholders::used(spec).collect();
-    needed.retain(|name| !placeholders::ALWAYS.contains(name));
+    needed.retain(|name| !placeholders::built_in(spec).contains(name));
     let (mut buffer, mut first, mut blank_bytes) = (Vec::new(), None, 0);
     while let Some(line) = input.next_line(&mut buffer)? {
         let (length, line) = (line.len() + 1, line.trim_ascii());

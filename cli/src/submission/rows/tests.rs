@@ -135,9 +135,9 @@ fn a_column_that_braces_cannot_hold_is_told() {
 #[test]
 fn an_empty_value_makes_no_input() {
     let row = r#"{"id":"A1","mate":"","suffix":""}"#;
-    assert_eq!(check_sources(&["s3://b/{id}{suffix}.fq", "s3://b/{id}/{suffix}/"], row), Ok(()));
+    assert_eq!(check_sources(&["s3://b/{id}{suffix}.fq", "s3://b/{id}/{suffix}/"], &[], row), Ok(()));
     for source in ["{mate}", "s3://b/reads/{row.mate}"] {
-        assert!(check_sources(&[source], row).unwrap_err().contains("mate}` is empty"), "{source}");
+        assert!(check_sources(&[source], &[], row).unwrap_err().contains("mate}` is empty"), "{source}");
     }
 }
 

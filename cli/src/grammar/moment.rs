@@ -1,0 +1,65 @@
+//! Points in time: `2027-01-04T06:00Z`, `2027-01-04 06:00`, `06:00`, `+2h`.
+
+use jiff::{Timestamp, Zoned, civil};
+
+use super::{Malformed, duration};
+
+/// Parses a point in time. One without an offset is in this machine's time zone.
+pub fn parse(text: &str) -> Result<Timestamp, Malformed> {
+    relative_to(text, &Zoned::now())
+}
+
+fn relative_to(text: &str, now: &Zoned) -> Result<Timestamp, Malformed> {
+    let local = |time: civil::DateTime| time.to_zoned(now.time_zone().clone()).ok().map(|time| time.timestamp());
+    let found = if text == "now" {
+        Some(now.timestamp())
+    } else if let Some(delay) = text.strip_prefix('+') {
+        now.timestamp().checked_add(duration::or_zero(delay)?).ok()
+    } else if text.ends_with(']') {
+        text.parse::<Zoned>().ok().map(|time| time.timestamp())
+    } else if text.bytes().all(|byte| byte.is_ascii_digit() || byte == b':') {
+        // Digits alone could be an hour, a year or a number of seconds.
+        text.parse().ok().filter(|_| text.contains(':')).and_then(|time| next(time, now))
+    } else {
+        text.parse().ok().or_else(|| text.parse().ok().and_then(local))
+    };
+    found.ok_or_else(|| {
+        Malformed::new("not a point in time; write e.g. `2027-01-04T06:00Z`, `2027-01-04 06:00`, `06:00` or `+2h`")
+    })
+}
+
+/// The next time that the clock shows `time`: today, or else tomorrow.
+pub fn next(time: civil::Time, now: &Zoned) -> Option<Timestamp> {
+    let day = if time < now.time() { now.date().tomorrow().ok()? } else { now.date() };
+    day.to_datetime(time).to_zoned(now.time_zone().clone()).ok().map(|time| time.timestamp())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_is_absolute_local_or_a_delay() {
+        let now: Zoned = "2027-01-03T10:30:00+01:00[+01:00]".parse().unwrap();
+        for (text, expected) in [
+            ("2027-01-04T06:00Z", Some("2027-01-04T06:00:00Z")),
+            ("2027-01-04T06:00:30-05:00", Some("2027-01-04T11:00:30Z")),
+            ("2027-07-04T06:00[Europe/Berlin]", Some("2027-07-04T04:00:00Z")),
+            ("2027-01-04 06:00", Some("2027-01-04T05:00:00Z")),
+            ("2027-01-04", Some("2027-01-03T23:00:00Z")),
+            ("16:00", Some("2027-01-03T15:00:00Z")),
+            ("06:00", Some("2027-01-04T05:00:00Z")),
+            ("+2h", Some("2027-01-03T11:30:00Z")),
+            ("now", Some("2027-01-03T09:30:00Z")),
+            ("2h", None),
+            ("+2", None),
+            ("2027", None),
+            ("25:00", None),
+            ("2027-02-30", None),
+            ("2027-07-04T06:00[Europe/Nowhere]", None),
+            ("", None),
+        ] {
+            assert_eq!(relative_to(text, &now).ok().map(|time| time.to_string()).as_deref(), expected, "{text:?}");
+        }
+    }
+}

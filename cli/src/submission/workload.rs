@@ -1,0 +1,66 @@
+//! The arguments that say what to run, which `submit` and `schedule set` share.
+
+use super::{
+    build::{self, Words},
+    job_file::{self, Flow},
+    options::Options,
+    send,
+};
+use crate::{context::Context, failure::Failure};
+
+/// A command, a script or a job file, and the options of its jobs.
+#[derive(Debug, Clone, clap::Args)]
+pub struct Workload {
+    /// The job file, if there is one.
+    #[command(flatten)]
+    pub given: job_file::Given,
+    #[command(flatten)]
+    options: Options,
+    /// Script to upload and run (- is stdin), and its arguments
+    #[arg(value_name = "SCRIPT", help_heading = "Job")]
+    script: Vec<String>,
+    /// Command to run on a worker, and its arguments
+    #[arg(last = true, value_name = "COMMAND", help_heading = "Job")]
+    command: Vec<String>,
+}
+
+impl Workload {
+    /// Whether the script or the rows come from stdin.
+    pub fn reads_stdin(&self) -> bool {
+        self.script.first().is_some_and(|script| script == "-") || self.options.reads_stdin()
+    }
+
+    /// Builds the jobs, and prints their notes. Nothing is uploaded yet.
+    pub async fn build(self, context: &Context) -> Result<Flow, Failure> {
+        let mut flow = self.read(context.config.queue.as_deref())?;
+        for built in &mut flow.jobs {
+            send::place(built, context).await?;
+        }
+        flow.positions.iter().flat_map(|position| &flow.jobs[*position].notes).for_each(|note| context.note(note));
+        Ok(flow)
+    }
+
+    /// Like [`Self::build`], for the jobs of a schedule.
+    pub async fn scheduled(mut self, context: &Context) -> Result<Flow, Failure> {
+        self.options.scheduled = true;
+        self.build(context).await
+    }
+
+    fn read(self, queue: Option<&str>) -> Result<Flow, Failure> {
+        match (&self.given.file, self.script.first().or(self.command.first())) {
+            (Some(_), Some(word)) => {
+                let message = format!("a job file can't be combined with a command or script (`{word}`)");
+                Err(Failure::usage("file", message).hint("use only one of them"))
+            }
+            (Some(file), None) => job_file::read(file, &self.given.set, &self.options, queue),
+            (None, _) if !self.given.set.is_empty() => {
+                Err(Failure::usage("set", "it sets a variable of a job file, but no job file is given")
+                    .hint("name one, `-f job.toml`"))
+            }
+            (None, _) => {
+                let built = build::build(self.options, Words { script: self.script, command: self.command }, queue)?;
+                Ok(Flow { jobs: vec![built], edges: Vec::new(), positions: vec![0], request_id: None, schedule: None })
+            }
+        }
+    }
+}
