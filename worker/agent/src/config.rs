@@ -4,7 +4,7 @@ pub mod check;
 mod downloads;
 pub(crate) mod keys;
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use client::CertificateFiles;
 use millgrid_config::log::LogFormat;
@@ -43,6 +43,10 @@ pub struct Config {
     pub state_dir: PathBuf,
     /// Directory of the tasks' scratch space; absolute.
     pub scratch: PathBuf,
+    /// Whether the worker offers to run nodes of multi-node jobs.
+    pub multi_node: bool,
+    /// The address at which other nodes reach this worker; `None`: that of its route to the grid.
+    pub address: Option<IpAddr>,
     /// The users that tasks run as.
     pub task_users: TaskUsers,
     /// The sandbox settings of tasks.

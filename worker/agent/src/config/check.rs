@@ -164,6 +164,10 @@ fn check(written: Keys) -> Result<Config, Problem> {
         let problem = format!("`{odd}` is not an HTTPS URL; write e.g. `https://127.0.0.1:7070`");
         return Err(Problem::Value { key: "endpoints", problem });
     }
+    if let Some(address) = written.address.filter(|address| address.is_unspecified() || address.is_multicast()) {
+        let problem = format!("other workers can't connect to `{address}`; write one of this machine's addresses");
+        return Err(Problem::Value { key: "address", problem });
+    }
     let state_dir = make("state_dir", written.state_dir.ok_or(Problem::Missing("state_dir"))?)?;
     let scratch = make("scratch", written.scratch.unwrap_or_else(|| state_dir.join("scratch")))?;
     let task_users = TaskUsers::read(written.task_users.as_deref())
@@ -212,6 +216,8 @@ fn check(written: Keys) -> Result<Config, Problem> {
         key_pem: pem("key", written.key.clone())?,
         state_dir,
         scratch,
+        multi_node: written.multi_node.unwrap_or(false),
+        address: written.address,
         task_users,
         sandbox,
         images,

@@ -1,6 +1,6 @@
 //! The keys of a worker's configuration. [`super::check`] checks their values.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{collections::BTreeMap, net::IpAddr, path::PathBuf};
 
 use millgrid_config::{ConfigError, Sources, log::LogFormat};
 use serde::{Deserialize, Serialize};
@@ -60,6 +60,13 @@ pub struct Keys {
     /// Scratch space for tasks, e.g. 100G; the free disk space by default.
     #[arg(long)]
     pub scratch_size: Option<String>,
+    /// Whether the worker runs nodes of multi-node jobs, for which the pool's workers must reach each other on all ports;
+    /// false by default.
+    #[arg(long)]
+    pub multi_node: Option<bool>,
+    /// The IP address at which other nodes of a multi-node job reach this worker; by default that of its route to the grid.
+    #[arg(long)]
+    pub address: Option<IpAddr>,
     /// The range of user IDs that tasks run as, e.g. 200000-265535, or `none` for the worker's own user; as root, the worker
     /// picks a range by default.
     #[arg(long)]
