@@ -5,7 +5,7 @@ use std::{cmp::Reverse, collections::BTreeMap, env, error::Error, fs, path::Path
 
 use prost_types::{FieldDescriptorProto, FileDescriptorProto, FileDescriptorSet};
 
-const FILES: [&str; 12] = [
+const FILES: [&str; 13] = [
     "millgrid/v1/spec.proto",
     "millgrid/v1/exec.proto",
     "millgrid/v1/jobs.proto",
@@ -13,6 +13,7 @@ const FILES: [&str; 12] = [
     "millgrid/v1/workers.proto",
     "millgrid/v1/cluster.proto",
     "millgrid/v1/identity.proto",
+    "millgrid/v1/insights.proto",
     "millgrid/internal/v1/command.proto",
     "millgrid/internal/v1/relay.proto",
     "millgrid/internal/v1/peer.proto",

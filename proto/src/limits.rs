@@ -230,6 +230,26 @@ pub const UNSETTLED_SEGMENTS: u32 = 64;
 pub const MARKS: usize = 16;
 /// Jobs, or tasks, that one page of a list looks at before it ends, whether it is full or not.
 pub const LIST_SCAN: usize = 20_000;
+/// Jobs, tasks or attempts that one call of `InsightService` examines.
+pub const INSIGHT_SCAN: usize = 2_000_000;
+/// Groups in an answer of `CountJobs`.
+pub const JOB_GROUPS: usize = 200;
+/// Cells of a task map.
+pub const TASK_MAP_CELLS: u32 = 65_536;
+/// Attempts that a timeline lists one by one.
+pub const TIMELINE_ATTEMPTS: u32 = 5_000;
+/// Workers whose occupancy a timeline shows separately.
+pub const TIMELINE_WORKERS: usize = 200;
+/// Intervals of a timeline's occupancy.
+pub const TIMELINE_INTERVALS: u32 = 500;
+/// Jobs in an answer of `GetFlow`.
+pub const FLOW_JOBS: u32 = 5_000;
+/// Dependencies in an answer of `GetFlow`.
+pub const FLOW_EDGES: usize = 20_000;
+/// Queues in one sample of the time series, and queues or pools in an answer of `GetSeries`.
+pub const SERIES_NAMES: usize = 64;
+/// Values of one time series in an answer.
+pub const SERIES_POINTS: u32 = 1_000;
 /// Dependencies that are followed to find the jobs that were skipped because of one.
 pub const DEPENDENTS_LOOKED_AT: usize = 1_000;
 /// Jobs in a row that are too old for a list, after which it ends.
