@@ -114,6 +114,18 @@ pub const SECRETS: usize = 10_000;
 pub const LONGEST_CERTIFICATE_MS: u64 = 8 * 24 * 3_600_000;
 /// Queues.
 pub const QUEUES: usize = 1_000;
+/// Lowest and highest tier of a queue.
+pub const TIER: std::ops::RangeInclusive<i32> = -1_000..=1_000;
+/// The longest `min_run` and `preempt_after` of a queue, in milliseconds: 7 days.
+pub const LONGEST_PREEMPTION_WAIT_MS: u64 = 7 * 24 * 3_600_000;
+/// The longest `max_grace` of a queue, in milliseconds: 1 hour.
+pub const LONGEST_MAX_GRACE_MS: u64 = 3_600_000;
+/// Tasks of one queue for which others are being evicted at a time.
+pub const CLAIMS_OF_A_QUEUE: usize = 256;
+/// Attempts that one log entry evicts.
+pub const VICTIMS_IN_AN_ENTRY: usize = 4_096;
+/// Evictions of one task since its submit or its last `retry`. After that it is spared.
+pub const EVICTIONS: u16 = 1_000;
 /// Pools, and letters of a pool's name.
 pub const POOLS: usize = 100;
 pub const POOL_NAME_BYTES: usize = 64;

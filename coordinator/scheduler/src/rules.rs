@@ -97,6 +97,8 @@ pub enum Feature {
     CompleteOutputs,
     /// The label `archives` of a session follows the release of its agent.
     ArchivesLabel,
+    /// Queues have tiers and GPU limits, and tasks may be evicted or requeued.
+    Preemption,
 }
 
 impl Feature {
@@ -130,6 +132,7 @@ impl Feature {
             | Self::QuarantineEvidence
             | Self::WorkerNames
             | Self::CompleteOutputs
+            | Self::Preemption
             | Self::ArchivesLabel => 8,
         }
     }
