@@ -31,7 +31,12 @@ const LAYERS: [Layer; 23] = [
     Layer { package: "proto", members: &[], others: Others::Pure(&["tonic"]) },
     Layer { package: "scheduler", members: &["proto"], others: Others::Pure(&[]) },
     Layer { package: "replication", members: &["proto"], others: Others::Pure(&["raft", "slog", "rustix"]) },
-    Layer { package: "coordinator-core", members: &["proto", "scheduler", "replication"], others: Others::Pure(&[]) },
+    // The calendar reads only the time zone database that is compiled in.
+    Layer {
+        package: "coordinator-core",
+        members: &["proto", "scheduler", "replication"],
+        others: Others::Pure(&["croner", "jiff"]),
+    },
     Layer {
         package: "coordinator-auth",
         members: &["proto", "scheduler"],
