@@ -10,6 +10,7 @@ pub mod codec;
 pub mod constraint;
 pub mod entry;
 pub mod folders;
+pub mod gang;
 pub mod grant;
 pub mod image;
 pub mod inside;
