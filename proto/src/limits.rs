@@ -12,6 +12,14 @@ pub const JOBS_IN_A_SUBMIT: usize = 10_000;
 pub const JOBS: u64 = 20_000_000;
 /// Tasks of one job.
 pub const TASKS_IN_A_JOB: u64 = ranges::MAX_ARRAY_TASKS;
+/// Nodes of a multi-node job.
+pub const NODES: u32 = 256;
+/// Processes on one node of a multi-node job.
+pub const PROCS: u32 = 4_096;
+/// The default time in which all nodes of a multi-node job must be ready, in milliseconds: 30 minutes.
+pub const READY_MS: u64 = 1_800_000;
+/// The longest such time that may be asked for: one day.
+pub const LONGEST_READY_MS: u64 = 86_400_000;
 /// Tasks that have not ended, of all jobs.
 pub const UNENDED_TASKS: u64 = 400_000_000;
 /// Bytes of one encoded spec, its script included. An entry holds 1 MiB, and other commands wait with it.

@@ -18,7 +18,7 @@
 //!   Owners have shares of the unpublished tasks, and the entries and ETags of a publication are bounded.
 //! - **8**: tokens with names, and a quarantine that needs evidence, is capped and expires. Constraints with alternative
 //!   labels, or on the names of workers. Declared pools. Directories as outputs, and a count of overwritten outputs.
-//!   Archives and Python environments.
+//!   Archives and Python environments. Multi-node jobs.
 
 use proto::internal::RaiseRules;
 
@@ -97,6 +97,8 @@ pub enum Feature {
     CompleteOutputs,
     /// The label `archives` of a session follows the release of its agent.
     ArchivesLabel,
+    /// Multi-node jobs.
+    Gangs,
     /// Queues have tiers and GPU limits, and tasks may be evicted or requeued.
     Preemption,
 }
@@ -133,6 +135,7 @@ impl Feature {
             | Self::WorkerNames
             | Self::CompleteOutputs
             | Self::Preemption
+            | Self::Gangs
             | Self::ArchivesLabel => 8,
         }
     }
