@@ -10,6 +10,7 @@ const FILES: [&str; 13] = [
     "millgrid/v1/exec.proto",
     "millgrid/v1/jobs.proto",
     "millgrid/v1/queues.proto",
+    "millgrid/v1/schedules.proto",
     "millgrid/v1/workers.proto",
     "millgrid/v1/cluster.proto",
     "millgrid/v1/identity.proto",

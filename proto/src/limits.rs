@@ -120,6 +120,30 @@ pub const REVOCATIONS: usize = 10_000;
 pub const SECRETS: usize = 10_000;
 /// The longest lifetime of a certificate that a coordinator issues, plus a day for clock skew: 8 days.
 pub const LONGEST_CERTIFICATE_MS: u64 = 8 * 24 * 3_600_000;
+/// Schedules of all owners.
+pub const SCHEDULES: usize = 10_000;
+/// Schedules of one owner. Their bytes also count against the owner's share of specs.
+pub const SCHEDULES_OF_AN_OWNER: usize = 1_000;
+/// Bytes of a schedule's name.
+pub const SCHEDULE_NAME_BYTES: usize = 128;
+/// Bytes of a cron expression, and of the name of a time zone.
+pub const CRON_BYTES: usize = 256;
+/// Jobs in one run of a schedule.
+pub const JOBS_OF_A_SCHEDULE: usize = 1_000;
+/// Bytes of the encoded jobs of a schedule.
+pub const SCHEDULE_BYTES: usize = 256 << 10;
+/// Runs of a schedule that are kept, and that may be unfinished at once.
+pub const SCHEDULE_RUNS: usize = 100;
+/// Slots of one backfill.
+pub const BACKFILL_SLOTS: usize = 1_000;
+/// The default age up to which a missed slot still runs: 1 hour.
+pub const CATCH_UP_MS: u64 = 3_600_000;
+/// The longest catch-up time that may be set: 366 days.
+pub const LONGEST_CATCH_UP_MS: u64 = 366 * 86_400_000;
+/// The time for which a schedule runs with the groups of its owner's last login: 30 days.
+pub const SCHEDULE_GROUPS_MS: u64 = 30 * 86_400_000;
+/// The longest delay of a job's start: 10 years.
+pub const LONGEST_DELAY_MS: u64 = 3_653 * 86_400_000;
 /// Queues.
 pub const QUEUES: usize = 1_000;
 /// Lowest and highest tier of a queue.

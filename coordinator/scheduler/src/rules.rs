@@ -89,6 +89,8 @@ pub enum Feature {
     BoundedOutputs,
     /// A token may name an identity that outlasts it.
     NamedTokens,
+    /// Schedules, and jobs with a start time.
+    Schedules,
     /// A quarantine needs evidence against the worker, is limited to a share of the workers, and expires.
     QuarantineEvidence,
     /// A constraint may name workers.
@@ -131,6 +133,7 @@ impl Feature {
             | Self::UnpublishedShares
             | Self::BoundedOutputs => 7,
             Self::NamedTokens
+            | Self::Schedules
             | Self::QuarantineEvidence
             | Self::WorkerNames
             | Self::CompleteOutputs
