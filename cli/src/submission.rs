@@ -8,6 +8,7 @@ pub mod image;
 pub mod job_file;
 pub mod missing;
 pub mod needs;
+pub mod nodes;
 pub mod options;
 pub mod overwrites;
 pub mod placeholders;

@@ -13,6 +13,7 @@ use crate::{
         options::Options,
         send,
     },
+    view::times::{local, moment},
 };
 
 /// Arguments of run.
@@ -67,8 +68,8 @@ pub async fn mirror(
     takes_input: bool,
     context: &Context,
 ) -> Result<u8, Failure> {
-    // Arrays get no standard input: each task would need all of it.
-    let takes_input = takes_input && built.spec.array.is_none() && input::is_pipe_or_file();
+    // Arrays and multi-node jobs get no standard input: each task would need all of it.
+    let takes_input = takes_input && built.spec.array.is_none() && built.spec.nodes == 0 && input::is_pipe_or_file();
     if takes_input && built.spec.reuse {
         context.note("standard input is not passed on with `--reuse`; give the task a file with `--in`");
     }
@@ -86,6 +87,9 @@ pub async fn mirror(
     }
     if job.held {
         context.note(&format!("job {0} is held; release it with `millgrid job release {0}`", job.id));
+    }
+    if let Some(time) = moment(job.not_before) {
+        context.note(&format!("job {} waits until {}", job.id, local(Some(time))));
     }
     let ended = submit::follow_to_end(&job, &grid, context).await;
     if let Some(forwarding) = forwarding {

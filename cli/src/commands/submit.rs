@@ -18,7 +18,10 @@ use crate::{
     progress::Progress,
     submission::{image, missing, send, stdin, workload::Workload},
     terminal::tell,
-    view,
+    view::{
+        self,
+        times::{local, moment},
+    },
 };
 
 const STDIN: &str = "`submit` doesn't pass stdin to the job: give it a file with `--in`, or use `millgrid run`";
@@ -38,6 +41,8 @@ const STDIN: &str = "`submit` doesn't pass stdin to the job: give it a file with
   millgrid submit --sweep lr=0.1,0.01 --sweep seed=0..9 -- ./fit {lr} {seed}
   millgrid submit -f job.toml --set lr=0.3
   millgrid submit --in s3://b/in/{index}.fq:reads.fq --out 'res/*.bam=s3://b/out/{job}/{index}/' -- ./align reads.fq
+  millgrid submit --nodes 4 --gpus 8 -- torchrun train.py
+  millgrid submit --at 18:00 -- ./report
   millgrid submit --after 41,42 -- ./merge
   millgrid submit --retries 3 --retry-on exit_code=75,signal --mem 8G --mem-growth 1.5..32G -- ./fit
   millgrid submit --constraint architecture=x86_64 --prefer lifecycle=spot --license matlab -- ./solve"
@@ -116,8 +121,9 @@ fn announce(job: &Job, context: &Context) -> Result<(), Failure> {
     let human = out.asked().is_none_or(|format| format == Format::Table) && out.on_terminal();
     match out.asked() {
         _ if human => {
-            let tasks = view::counted(job.task_count, "task");
-            output::line(&format!("job {} ({tasks}, queue {})", job.id, job.queue))?;
+            let tasks = view::counted(job.task_count, if job.nodes > 0 { "node" } else { "task" });
+            let start = job.not_before.map(|time| format!(", not before {}", local(moment(Some(time)))));
+            output::line(&format!("job {} ({tasks}, queue {}{})", job.id, job.queue, start.unwrap_or_default()))?;
             context.note(&format!("next: millgrid logs -f {0}   millgrid explain {0}   millgrid wait {0}", job.id));
             Ok(())
         }

@@ -1,13 +1,14 @@
 //! Parsers for the values of Slurm's options, where they differ from Millgrid's (see `sbatch(1)`).
 
+mod begin;
 mod features;
 mod hosts;
 
-use std::time::Duration;
+use std::{ops::RangeInclusive, time::Duration};
 
 use proto::{limits::LABEL_BYTES, task_id, v1::IndexRange};
 
-pub use self::{features::constraints, hosts::hosts};
+pub use self::{begin::begin, features::constraints, hosts::hosts};
 use super::{
     Malformed, array, needs, numbers, resources,
     selector::{JobRef, Selector},
@@ -101,9 +102,11 @@ pub fn count(text: &str) -> Result<u64, Malformed> {
         .ok_or_else(|| Malformed::new("expected a number of at least 1"))
 }
 
-/// Whether one machine satisfies this value of `--nodes`: `1`, or `1-MAX`.
-pub fn allows_one_node(text: &str) -> bool {
-    text == "1" || text.strip_prefix("1-").is_some_and(|most| count(most).is_ok())
+/// The value of `--nodes`: `4`, or `MIN-MAX`.
+pub fn node_range(text: &str) -> Result<RangeInclusive<u64>, Malformed> {
+    let (least, most) = text.split_once('-').unwrap_or((text, text));
+    let range = count(least).ok().zip(count(most).ok()).map(|(least, most)| least..=most);
+    range.filter(|range| !range.is_empty()).ok_or(Malformed::new("expected a number of nodes, or `MIN-MAX`"))
 }
 
 /// Licenses, e.g. `matlab:2,solver`.

@@ -111,8 +111,12 @@ fn step(line: &Line, column: Column) -> String {
         Column::Id => format!("{}.batch", line.id()),
         Column::Number => format!("{}.batch", line.number()),
         Column::TresAllocated => {
-            columns::tres(line.job.spec.as_ref().and_then(|spec| spec.resources).unwrap_or_default())
+            columns::tres(line.job.spec.as_ref().and_then(|spec| spec.resources).unwrap_or_default(), 1)
         }
+        // The script runs on the first node alone.
+        Column::NodeCount | Column::Processes => "1".to_owned(),
+        Column::Cpus => columns::value(line, Column::CpusPerNode, Manner::Accounting),
+        Column::Nodes if line.job.nodes > 1 => line.tasks().first().map(|task| task.worker.clone()).unwrap_or_default(),
         Column::Name => "batch".to_owned(),
         Column::Partition
         | Column::User

@@ -27,12 +27,14 @@ pub enum Column {
     ArrayTask,
     Comment,
     Cpus,
+    CpusPerNode,
     CpuSeconds,
     CpuTime,
     CpuUsed,
     Dependency,
     Elapsed,
     ElapsedSeconds,
+    Eligible,
     End,
     ExitCode,
     Features,
@@ -47,6 +49,7 @@ pub enum Column {
     Number,
     Partition,
     Priority,
+    Processes,
     Reason,
     Start,
     State,
@@ -84,7 +87,7 @@ pub const QUEUE: [(char, &str, &str, Column); 30] = [
     ('a', "account", "ACCOUNT", Column::Account),
     ('A', "jobid", "JOBID", Column::Number),
     ('b', "tres-per-node", "TRES_PER_NODE", Column::Gpus),
-    ('c', "mincpus", "MIN_CPUS", Column::Cpus),
+    ('c', "mincpus", "MIN_CPUS", Column::CpusPerNode),
     ('C', "numcpus", "CPUS", Column::Cpus),
     ('D', "numnodes", "NODES", Column::NodeCount),
     ('e', "endtime", "END_TIME", Column::End),
@@ -129,7 +132,7 @@ pub const ACCOUNTING: [(&str, usize, Column); 49] = [
     ("DerivedExitCode", 15, Column::ExitCode),
     ("Elapsed", 10, Column::Elapsed),
     ("ElapsedRaw", 10, Column::ElapsedSeconds),
-    ("Eligible", 19, Column::Submit),
+    ("Eligible", 19, Column::Eligible),
     ("End", 19, Column::End),
     ("ExitCode", 8, Column::ExitCode),
     ("Group", 9, Column::Nothing),
@@ -143,7 +146,7 @@ pub const ACCOUNTING: [(&str, usize, Column); 49] = [
     ("NCPUS", 10, Column::Cpus),
     ("NNodes", 8, Column::NodeCount),
     ("NodeList", 15, Column::Nodes),
-    ("NTasks", 8, Column::NodeCount),
+    ("NTasks", 8, Column::Processes),
     ("Partition", 10, Column::Partition),
     ("Priority", 10, Column::Priority),
     ("QOS", 10, Column::Nothing),
@@ -179,39 +182,44 @@ pub enum Manner {
 pub fn value(line: &Line, column: Column, manner: Manner) -> String {
     let job = &*line.job;
     let spec = job.spec.as_ref();
-    let task = line.task();
     let state = line.state();
     let resources = spec.and_then(|spec| spec.resources).unwrap_or_default();
     let constraints = spec.map(|spec| spec.constraints.as_slice()).unwrap_or_default();
     let label = |name: &str| job.labels.get(name).cloned();
     let span = |time| span(time, manner);
-    let nodes = || task.map(|task| task.worker.clone()).filter(|worker| !worker.is_empty());
+    let width = u64::from(job.nodes.max(1));
+    let workers = line.tasks().iter().map(|task| task.worker.as_str()).filter(|worker| !worker.is_empty());
+    let nodes = || Some(workers.clone().collect::<Vec<_>>().join(",")).filter(|list| !list.is_empty());
     // A pending job shows why it waits; an ended job shows why it ended.
     let reason = if state == state::PENDING { line.reason } else { state.reason };
     let limit =
         spec.and_then(|spec| spec.time_limit.as_ref()).map(|limit| Duration::from_secs(limit.seconds.max(0) as u64));
-    let reserved_seconds = || elapsed(line).as_secs().saturating_mul(cpus(resources));
+    let reserved_seconds = || elapsed(line).as_secs().saturating_mul(cpus(resources) * width);
     let or_null = |text: String| if text.is_empty() && manner == Manner::Queue { "(null)".to_owned() } else { text };
     match column {
         Column::Account => or_null(label("account").unwrap_or_default()),
         Column::ArrayJob => job.id.to_string(),
         Column::ArrayTask => match &line.part {
-            Part::Whole(_) => "N/A".to_owned(),
+            Part::Whole(_) | Part::Nodes(_) => "N/A".to_owned(),
             Part::Element(task) => task.index.to_string(),
             Part::Waiting(indexes) => indexes.clone(),
         },
         Column::Cluster => "millgrid".to_owned(),
         Column::Comment => or_null(label("comment").unwrap_or_default()),
-        Column::Cpus => cpus(resources).to_string(),
+        Column::Cpus => (cpus(resources) * width).to_string(),
+        Column::CpusPerNode => cpus(resources).to_string(),
         Column::CpuSeconds => reserved_seconds().to_string(),
         Column::CpuTime => span(Duration::from_secs(reserved_seconds())),
-        Column::CpuUsed => span(Duration::from_secs(task.map_or(0.0, |task| task.cpu_seconds) as u64)),
+        Column::CpuUsed => {
+            span(Duration::from_secs(line.tasks().iter().map(|task| task.cpu_seconds).sum::<f64>() as u64))
+        }
         Column::Dependency => {
             let after = spec.map(|spec| spec.after.as_slice()).unwrap_or_default();
             or_null(after.iter().map(|after| after.job_id.to_string()).collect::<Vec<_>>().join(","))
         }
         Column::Elapsed => span(elapsed(line)),
         Column::ElapsedSeconds => elapsed(line).as_secs().to_string(),
+        Column::Eligible => time(moment(job.create_time).max(moment(spec.and_then(|spec| spec.not_before))), manner),
         Column::End => time(times(line).1, manner),
         Column::ExitCode => exit_code(line),
         Column::Features => {
@@ -226,13 +234,17 @@ pub fn value(line: &Line, column: Column, manner: Manner) -> String {
         }
         Column::Id => line.id(),
         Column::Memory => memory(resources.memory_mib),
-        Column::MemoryUsed => task.map(|task| format!("{}K", task.max_memory_mib << 10)).unwrap_or_default(),
+        Column::MemoryUsed => {
+            let most = line.tasks().iter().map(|task| task.max_memory_mib).max();
+            most.map(|mib| format!("{}K", mib << 10)).unwrap_or_default()
+        }
         Column::Name => job.name.clone(),
         Column::Nodes => nodes().unwrap_or_else(|| match manner {
             Manner::Queue => String::new(),
             Manner::Accounting => "None assigned".to_owned(),
         }),
-        Column::NodeCount => "1".to_owned(),
+        Column::NodeCount => width.to_string(),
+        Column::Processes => (width * u64::from(spec.map_or(1, |spec| spec.procs.max(1)))).to_string(),
         Column::NodesOrReason if state == state::RUNNING => nodes().unwrap_or_default(),
         Column::NodesOrReason => format!("({reason})"),
         Column::Nothing => String::new(),
@@ -240,6 +252,8 @@ pub fn value(line: &Line, column: Column, manner: Manner) -> String {
         Column::Partition => job.queue.clone(),
         Column::Priority => job.priority.to_string(),
         Column::Reason => reason.to_owned(),
+        // `squeue` shows the expected start of a pending job.
+        Column::Start if manner == Manner::Queue && job.not_before.is_some() => time(moment(job.not_before), manner),
         Column::Start => time(times(line).0, manner),
         Column::State => state.word.to_owned(),
         Column::StateCode => state.code.to_owned(),
@@ -250,7 +264,9 @@ pub fn value(line: &Line, column: Column, manner: Manner) -> String {
             limit.map_or("UNLIMITED".to_owned(), |limit| limit.as_secs().div_ceil(60).to_string())
         }
         Column::TresAllocated if nodes().is_none() => String::new(),
-        Column::TresAllocated | Column::TresRequested => format!("billing={},{}", cpus(resources), tres(resources)),
+        Column::TresAllocated | Column::TresRequested => {
+            format!("billing={},{}", cpus(resources) * width, tres(resources, width))
+        }
         Column::User => line.user.clone(),
         Column::WorkDir => {
             let directory = spec.and_then(|spec| spec.env.get("SLURM_SUBMIT_DIR").or(Some(&spec.chdir)));
@@ -259,7 +275,8 @@ pub fn value(line: &Line, column: Column, manner: Manner) -> String {
     }
 }
 
-fn memory(mib: u64) -> String {
+/// A size in MiB, as Slurm writes it.
+pub fn memory(mib: u64) -> String {
     match mib {
         0 => "0".to_owned(),
         _ if mib.is_multiple_of(1024) => format!("{}G", mib >> 10),
@@ -267,12 +284,11 @@ fn memory(mib: u64) -> String {
     }
 }
 
-/// Resources as Slurm's trackable resources (TRES): `cpu=2,gres/gpu=1,mem=4G,node=1`.
-pub fn tres(resources: Resources) -> String {
-    let gpus = if resources.gpus > 0 { format!("gres/gpu={},", resources.gpus) } else { String::new() };
-    let memory =
-        if resources.memory_mib > 0 { format!("mem={},", memory(resources.memory_mib)) } else { String::new() };
-    format!("cpu={},{gpus}{memory}node=1", cpus(resources))
+/// The resources of several nodes as Slurm's trackable resources (TRES): `cpu=2,gres/gpu=1,mem=4G,node=1`.
+pub fn tres(each: Resources, nodes: u64) -> String {
+    let gpus = if each.gpus > 0 { format!("gres/gpu={},", u64::from(each.gpus) * nodes) } else { String::new() };
+    let memory = if each.memory_mib > 0 { format!("mem={},", memory(each.memory_mib * nodes)) } else { String::new() };
+    format!("cpu={},{gpus}{memory}node={nodes}", cpus(each) * nodes)
 }
 
 /// Whole cpus, as Slurm counts them.

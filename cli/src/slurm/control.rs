@@ -2,10 +2,15 @@
 
 mod show;
 
-use proto::v1::{HoldJobRequest, ReleaseJobRequest, RetryJobRequest, SetJobRequest};
+use std::{borrow::Cow, process::Stdio};
+
+use proto::v1::{
+    HoldJobRequest, IndexRange, ListTasksRequest, ReleaseJobRequest, RequeueJobRequest, RetryJobRequest, SetJobRequest,
+    TaskState,
+};
 use tonic::Code;
 
-use super::wrapper::REQUEUE;
+use super::{step, wrapper::REQUEUE};
 use crate::{
     context::Context,
     failure::Failure,
@@ -86,11 +91,37 @@ async fn change_one(verb: &str, selector: &Selector, context: &Context) -> Resul
     match verb {
         "hold" | "uhold" => grid.jobs().hold(HoldJobRequest { request_id, job_id }).await?,
         "release" => grid.jobs().release(ReleaseJobRequest { request_id, job_id }).await?,
-        _ => {
-            let ranges = selector.tasks.clone();
-            grid.jobs().retry(RetryJobRequest { request_id, job_id, ranges, ..RetryJobRequest::default() }).await?
-        }
+        _ => return requeue(&grid, job_id, selector.tasks.clone()).await,
     };
+    Ok(())
+}
+
+/// Stops and requeues the running ones of these tasks, and runs the finished ones again.
+async fn requeue(grid: &client::Grid, job_id: u64, ranges: Vec<IndexRange>) -> Result<(), Failure> {
+    // The grid refuses each call that finds no task to act on, so the tasks are looked up first.
+    let has_any = async |states: &[TaskState]| {
+        let states = states.iter().map(|state| i32::from(*state)).collect();
+        let request = ListTasksRequest { job_id, ranges: ranges.clone(), states, ..ListTasksRequest::default() };
+        let mut found = false;
+        let pages = grid.jobs().each_page_of_tasks(request, |tasks| {
+            found = !tasks.is_empty();
+            !found
+        });
+        pages.await?;
+        Ok::<_, Failure>(found)
+    };
+    let runs = has_any(&[TaskState::Leased, TaskState::Running]).await?;
+    let ended = has_any(&[TaskState::Succeeded, TaskState::Failed, TaskState::Cancelled, TaskState::Skipped]).await?;
+    if !runs && !ended {
+        return Err(Failure::conflict(format!("Job is pending execution for job {job_id}"))
+            .hint("only running and finished jobs can be requeued"));
+    }
+    if runs {
+        grid.jobs().requeue(RequeueJobRequest { request_id: String::new(), job_id, ranges: ranges.clone() }).await?;
+    }
+    if ended {
+        grid.jobs().retry(RetryJobRequest { job_id, ranges, ..RetryJobRequest::default() }).await?;
+    }
     Ok(())
 }
 
@@ -106,6 +137,12 @@ fn ask_for_requeue() -> Result<(), Failure> {
         return Err(Failure::conflict("this job can't requeue itself")
             .hint("submit it with --requeue or --signal, and without --no-requeue"));
     };
+    // The wrapper script runs on the first node.
+    let quoted = shlex::try_quote(&path.to_string_lossy()).map(Cow::into_owned).unwrap_or_default();
+    if let Some(mut command) = step::on_first_node(&format!(": > {quoted}"))? {
+        let reached = command.stdin(Stdio::null()).status()?.success();
+        return reached.then_some(()).ok_or_else(|| Failure::local("can't reach the job's first node"));
+    }
     std::fs::write(&path, "").map_err(|error| Failure::file("write", path.as_ref(), &error))
 }
 

@@ -49,11 +49,32 @@ fn stays(name: &OsStr) -> bool {
         || [b"SLURM".as_slice(), b"SBATCH_", b"MILLGRID_"].iter().any(theirs)
 }
 
+/// The variables by which the worker tells each node of a multi-node job its own rank and devices.
+const NODE_VARIABLES: [&str; 7] =
+    ["RANK", "PET_NODE_RANK", "CUDA_VISIBLE_DEVICES", "USER", "LOGNAME", "SLURM_TASK_PID", "PWD"];
+/// The variables, and prefixes of variables, by which the worker describes a multi-node job to PyTorch and MPI.
+const JOB_VARIABLES: [&str; 7] =
+    ["WORLD_SIZE", "MASTER_ADDR", "MASTER_PORT", "PET_", "OMPI_MCA_", "PRTE_MCA_", "HYDRA_"];
+
+/// Whether a variable of this process would be wrong on another node of its job.
+pub fn belongs_to_node(name: &OsStr, value: &OsStr) -> bool {
+    let is_interface = name.as_bytes().ends_with(b"_SOCKET_IFNAME");
+    name.as_bytes().starts_with(b"MILLGRID_")
+        || NODE_VARIABLES.iter().any(|one| name == *one)
+        || (is_interface && env::var_os("MILLGRID_INTERFACE").is_some_and(|own| own == value))
+}
+
+/// Whether a variable describes the multi-node job that this process is part of, and so would mislead a new job.
+fn belongs_to_job(name: &OsStr, value: &OsStr) -> bool {
+    let is_meant = |one: &&str| name == *one || (one.ends_with('_') && name.as_bytes().starts_with(one.as_bytes()));
+    env::var_os("MILLGRID_NODES").is_some() && (belongs_to_node(name, value) || JOB_VARIABLES.iter().any(is_meant))
+}
+
 /// The script. It ends with a function, `slurm_start`, which becomes the program that it is given.
 pub fn script(export: &Export) -> Vec<u8> {
     let mut variables: Vec<(OsString, OsString)> = Vec::new();
     if export.all {
-        variables.extend(env::vars_os().filter(|(name, _)| !stays(name)));
+        variables.extend(env::vars_os().filter(|(name, value)| !stays(name) && !belongs_to_job(name, value)));
     }
     for (name, value) in &export.named {
         let value = value.clone().map(OsString::from).or_else(|| env::var_os(name));

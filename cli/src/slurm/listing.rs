@@ -78,6 +78,8 @@ pub struct Line {
 pub enum Part {
     /// A plain job, with its task, if it is known.
     Whole(Option<Box<Task>>),
+    /// A multi-node job, with the task of each node.
+    Nodes(Vec<Task>),
     /// An element of an array.
     Element(Box<Task>),
     /// Elements of an array that wait: `0-3,7%2`.
@@ -88,7 +90,7 @@ impl Line {
     /// `42`, `42_7`, `42_[0-3%2]`.
     pub fn id(&self) -> String {
         match &self.part {
-            Part::Whole(_) => self.job.id.to_string(),
+            Part::Whole(_) | Part::Nodes(_) => self.job.id.to_string(),
             Part::Element(task) => format!("{}_{}", self.job.id, task.index),
             Part::Waiting(indexes) => format!("{}_[{indexes}]", self.job.id),
         }
@@ -98,14 +100,23 @@ impl Line {
     pub fn number(&self) -> String {
         match &self.part {
             Part::Element(task) => proto::task_id::text(self.job.id, task.index),
-            Part::Whole(_) | Part::Waiting(_) => self.job.id.to_string(),
+            Part::Whole(_) | Part::Nodes(_) | Part::Waiting(_) => self.job.id.to_string(),
         }
     }
 
-    /// The line's task, if it shows exactly one.
+    /// The line's tasks that were read.
+    pub fn tasks(&self) -> &[Task] {
+        match &self.part {
+            Part::Nodes(tasks) => tasks,
+            _ => self.task().map(std::slice::from_ref).unwrap_or_default(),
+        }
+    }
+
+    /// The line's task, if it shows exactly one; of a multi-node job, the node that failed or else the first.
     pub fn task(&self) -> Option<&Task> {
         match &self.part {
             Part::Whole(task) => task.as_deref(),
+            Part::Nodes(tasks) => tasks.get(self.job.failed_node.unwrap_or_default() as usize),
             Part::Element(task) => Some(task),
             Part::Waiting(_) => None,
         }
@@ -114,7 +125,7 @@ impl Line {
     /// The line's Slurm state.
     pub fn state(&self) -> State {
         match &self.part {
-            Part::Whole(_) => state::of_job(self.job.state(), self.job.cause()),
+            Part::Whole(_) | Part::Nodes(_) => state::of_job(self.job.state(), self.job.cause()),
             Part::Element(task) => state::of_task(task.state(), task.cause()),
             Part::Waiting(_) => state::PENDING,
         }
@@ -218,6 +229,15 @@ async fn parts(
     filter: &Filter,
 ) -> Result<Vec<Part>, Failure> {
     let request = ListTasksRequest { job_id: job.id, ranges, ..ListTasksRequest::default() };
+    if job.nodes > 0 {
+        let mut nodes = Vec::new();
+        let pages = grid.jobs().each_page_of_tasks(ListTasksRequest { ranges: Vec::new(), ..request }, |tasks| {
+            nodes.extend(tasks);
+            true
+        });
+        pages.await?;
+        return Ok(vec![Part::Nodes(nodes)]);
+    }
     if !is_array(job) {
         let tasks = grid.jobs().list_tasks(request).await?.tasks;
         return Ok(vec![Part::Whole(tasks.into_iter().next().map(Box::new))]);
@@ -298,6 +318,8 @@ async fn explain(grid: &client::Grid, lines: &mut [Line]) {
         line.reason = "Priority";
         if line.job.held {
             line.reason = "JobHeldUser";
+        } else if line.job.not_before.is_some() {
+            line.reason = "BeginTime";
         } else if position < EXPLAINED {
             let index = line.task().map(|task| task.index);
             let answer = grid.jobs().explain(ExplainJobRequest { job_id: line.job.id, index }).await;

@@ -82,12 +82,12 @@ pub fn of_job(state: JobState, cause: Cause) -> State {
 
 fn failed(cause: Cause) -> State {
     match cause {
-        Cause::Unspecified | Cause::ExitCode => FAILED,
+        Cause::Unspecified | Cause::ExitCode | Cause::Gang => FAILED,
         Cause::Signal => KILLED,
         Cause::OutOfMemory => OUT_OF_MEMORY,
         Cause::TimeLimit => TIMEOUT,
         Cause::QueueTimeLimit => DEADLINE,
-        Cause::SpotReclaimed => PREEMPTED,
+        Cause::SpotReclaimed | Cause::Preempted => PREEMPTED,
         Cause::WorkerLost => NODE_FAIL,
         Cause::StageIn | Cause::StageOut | Cause::CommandNotFound | Cause::CommandNotExecutable | Cause::Infeasible => {
             NOT_LAUNCHED
@@ -107,7 +107,7 @@ pub fn reason(reason: WaitReason) -> &'static str {
         WaitReason::QueueLimit => "PartitionConfig",
         WaitReason::Quota => "AssocGrpJobsLimit",
         WaitReason::MaxRunning => "JobArrayTaskLimit",
-        WaitReason::RetryBackoff => "BeginTime",
+        WaitReason::RetryBackoff | WaitReason::NotBefore => "BeginTime",
         WaitReason::Priority | WaitReason::FairShare => "Priority",
         WaitReason::ResourcesLicense => "Licenses",
         WaitReason::Constraint => "BadConstraints",
@@ -115,6 +115,8 @@ pub fn reason(reason: WaitReason) -> &'static str {
         | WaitReason::ResourcesMemory
         | WaitReason::ResourcesGpu
         | WaitReason::ResourcesScratch
+        | WaitReason::Gang
+        | WaitReason::Preempting
         | WaitReason::Parent => "Resources",
         WaitReason::NoWorkers
         | WaitReason::ScalingUp

@@ -1,9 +1,20 @@
-//! `srun`: within a job it starts processes beside the script, on the same machine; elsewhere it submits a job and mirrors it.
+//! `srun`: within a job it starts processes on the job's nodes; elsewhere it submits a job and mirrors it.
 
+mod layout;
+mod mpi;
 mod processes;
+mod remote;
+mod streams;
 
-use std::{ffi::OsString, process::Command};
+use std::{env, net::IpAddr, process::Command};
 
+use serde::{Deserialize, Serialize};
+
+pub use self::remote::on_first_node;
+use self::{
+    layout::{Allocation, Layout},
+    processes::Member,
+};
 use super::{
     batch::{self, Asked, Script, Streams},
     pattern,
@@ -13,7 +24,7 @@ use crate::{
     context::Context,
     failure::Failure,
     getopt::{Given, Syntax},
-    grammar::slurm,
+    submission::sbatch::variables::per_node,
     terminal::tell,
 };
 
@@ -21,8 +32,6 @@ use crate::{
 pub const SIGNAL: &str = "SLURM_STEP_SIGNAL";
 /// `a` where the steps of a job append to their files.
 pub const OPEN_MODE: &str = "SLURM_OPEN_MODE";
-/// Processes of one step.
-const MAX_PROCESSES: u32 = 10_000;
 
 pub(super) const SYNTAX: Syntax = Syntax {
     program: "srun",
@@ -43,8 +52,8 @@ pub(super) const SYNTAX: Syntax = Syntax {
 
 /// Options that are ignored within a job. Most divide its resources among steps, but here each step may use all of the
 /// job's resources.
-const DIVISION: &str = "cpu-bind cpus-per-task cpu-freq distribution exact exclusive gpu-bind gpus gpus-per-node \
-    gpus-per-task gres hint job-name jobid kill-on-bad-exit mem mem-bind mem-per-cpu nodelist ntasks-per-node \
+const DIVISION: &str = "cpu-bind cpus-per-task cpu-freq exact exclusive gpu-bind gpus gpus-per-node \
+    gpus-per-task gres hint job-name jobid mem mem-bind mem-per-cpu \
     overcommit overlap quiet threads-per-core unbuffered verbose wait";
 
 /// The result of trying to run a step.
@@ -56,87 +65,135 @@ pub enum Ran {
 }
 
 /// One step of a job: so many processes of one program.
-#[derive(Debug)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 struct Step {
     command: Vec<String>,
-    count: u32,
+    layout: Layout,
     /// Patterns; empty: as the script's.
     output: String,
     error: String,
     input: String,
     append: bool,
     label: bool,
+    kill_on_bad_exit: bool,
     directory: Option<String>,
+    /// The caller's variables, for processes that don't inherit them.
+    environment: remote::Variables,
 }
 
-/// Runs a step, if this is the task of a job that `sbatch` or `srun` submitted.
+/// Runs a step, if this is the task of a job that `sbatch` or `srun` submitted, or a node of a multi-node job.
 pub fn inside(words: Vec<String>) -> Result<Ran, Failure> {
-    let set = |name: &str| std::env::var_os(name).is_some();
-    if !set("SLURM_JOB_ID") || !set("MILLGRID_JOB_ID") {
+    let set = |name: &str| env::var_os(name).is_some();
+    if !set("MILLGRID_JOB_ID") || !(set("SLURM_JOB_ID") || set("MILLGRID_NODES")) {
         return Ok(Ran::NotInside(words));
     }
-    let mut given = SYNTAX.parse(words)?;
-    let step = Step::new(&mut given)?;
+    let code = match words.as_slice() {
+        [flag] if flag == remote::FLAG => remote::serve()?,
+        [flag, step] if flag == mpi::FLAG => mpi::serve(step)?,
+        _ => start(SYNTAX.parse(words)?)?,
+    };
+    Ok(Ran::Ended(code))
+}
+
+fn start(mut given: Given) -> Result<u8, Failure> {
+    let command = command(&mut given)?;
+    let allocation = Allocation::of_environment();
+    // The locks mark the step's nodes as busy until it ends.
+    let (layout, locks) = allocation.place(&mut given)?;
+    let mut step = Step::new(command, layout, &mut given);
+    let mpi = given.take("mpi").or_else(|| env::var("SLURM_MPI_TYPE").ok());
     given.finish("srun", DIVISION);
-    processes::run(&step).map(Ran::Ended)
+    if let Some(mpiexec) = mpi::launcher(&step, mpi.as_deref())? {
+        step.layout.cyclic = false;
+        return processes::supervise(&step, vec![mpi::member(&mpiexec, &step)?], false);
+    }
+    let mut members = Vec::new();
+    for (position, node) in (0..).zip(&step.layout.nodes) {
+        if node.rank == allocation.own_rank {
+            members.extend(step.layout.ranks(position).map(Member::Rank));
+        } else {
+            members.push(remote::member(&step, position)?);
+        }
+    }
+    let is_spread = members.iter().any(|member| matches!(member, Member::Launcher { .. }));
+    match members.as_slice() {
+        [Member::Rank(rank)] if locks.is_empty() => processes::run_one(&step, *rank),
+        _ => processes::supervise(&step, members, is_spread),
+    }
 }
 
 impl Step {
-    fn new(given: &mut Given) -> Result<Self, Failure> {
-        let command = command(given)?;
-        one_machine(given)?;
-        let text =
-            given.take("ntasks").or_else(|| std::env::var("SLURM_NTASKS").ok()).unwrap_or_else(|| "1".to_owned());
-        let count = text.parse().ok().filter(|count| (1..=MAX_PROCESSES).contains(count));
-        let count = count.ok_or_else(|| Failure::usage("", format!("Invalid --ntasks specification: {text}")))?;
-        let mut file =
-            |name: &str| given.take(name).filter(|name| !matches!(name.as_str(), "all" | "none")).unwrap_or_default();
+    fn new(command: Vec<String>, layout: Layout, given: &mut Given) -> Self {
+        let mut file = |name: &str| match given.take(name).unwrap_or_default() {
+            name if name == "all" => String::new(),
+            name if name == "none" => "/dev/null".to_owned(),
+            name => name,
+        };
         let (output, error, input) = (file("output"), file("error"), file("input"));
-        let append =
-            given.take("open-mode").or_else(|| std::env::var(OPEN_MODE).ok()).is_some_and(|mode| mode.starts_with('a'));
-        Ok(Self {
+        let mode = given.take("open-mode").or_else(|| env::var(OPEN_MODE).ok());
+        let kill = given.take("kill-on-bad-exit").or_else(|| env::var("SLURM_KILL_BAD_EXIT").ok());
+        Self {
             command,
-            count,
+            layout,
+            error: if error.is_empty() { output.clone() } else { error },
             output,
-            error,
             input,
-            append,
+            append: mode.is_some_and(|mode| mode.starts_with('a')),
             label: given.flag("label"),
+            kill_on_bad_exit: kill.is_some_and(|value| value != "0"),
             directory: given.take("chdir"),
-        })
+            environment: Vec::new(),
+        }
+    }
+
+    /// One of its processes, without its files.
+    fn process(&self, rank: u32) -> Command {
+        let mut command = Command::new(&self.command[0]);
+        command.args(&self.command[1..]).envs(self.environment.iter().cloned()).envs(self.variables(rank));
+        if let Some(directory) = &self.directory {
+            command.current_dir(directory);
+        }
+        command
     }
 
     /// The environment of one of its processes.
     fn variables(&self, rank: u32) -> Vec<(&'static str, String)> {
-        let node = std::env::var("SLURMD_NODENAME").unwrap_or_default();
-        let ranks: Vec<String> = (0..self.count).map(|rank| rank.to_string()).collect();
-        let count = self.count.to_string();
+        let Layout { nodes, count, .. } = &self.layout;
+        let (position, local) = self.layout.locate(rank);
+        let ranks: Vec<String> = self.layout.ranks(position).map(|rank| rank.to_string()).collect();
+        let names: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
+        let shares = per_node(u64::from(*count), nodes.len() as u64);
         vec![
             ("SLURM_PROCID", rank.to_string()),
-            ("SLURM_LOCALID", rank.to_string()),
-            ("SLURM_NODEID", "0".to_owned()),
+            ("SLURM_LOCALID", local.to_string()),
+            ("SLURM_NODEID", position.to_string()),
+            ("SLURMD_NODENAME", self.layout.name(rank).to_owned()),
             ("SLURM_GTIDS", ranks.join(",")),
-            ("SLURM_NTASKS", count.clone()),
-            ("SLURM_NPROCS", count.clone()),
-            ("SLURM_TASKS_PER_NODE", count.clone()),
+            ("SLURM_NNODES", nodes.len().to_string()),
+            ("SLURM_NTASKS", count.to_string()),
+            ("SLURM_NPROCS", count.to_string()),
+            ("SLURM_TASKS_PER_NODE", shares.clone()),
             ("SLURM_STEP_ID", "0".to_owned()),
             ("SLURM_STEPID", "0".to_owned()),
-            ("SLURM_STEP_NODELIST", node),
-            ("SLURM_STEP_NUM_NODES", "1".to_owned()),
-            ("SLURM_STEP_NUM_TASKS", count.clone()),
-            ("SLURM_STEP_TASKS_PER_NODE", count),
+            ("SLURM_STEP_NODELIST", names.join(",")),
+            ("SLURM_STEP_NUM_NODES", nodes.len().to_string()),
+            ("SLURM_STEP_NUM_TASKS", count.to_string()),
+            ("SLURM_STEP_TASKS_PER_NODE", shares),
         ]
     }
 
     /// The name of a file of one process.
     fn file(&self, name: &str, rank: u32) -> String {
-        let variable = |name: &str| std::env::var(name).unwrap_or_default();
+        let variable = |name: &str| env::var(name).unwrap_or_default();
+        let node = self.layout.name(rank);
         pattern::expand(name, |letter| match letter {
-            'A' => std::env::var("SLURM_ARRAY_JOB_ID").unwrap_or_else(|_| variable("SLURM_JOB_ID")),
-            'a' => std::env::var("SLURM_ARRAY_TASK_ID").unwrap_or_else(|_| "4294967294".to_owned()),
+            'A' => env::var("SLURM_ARRAY_JOB_ID").unwrap_or_else(|_| variable("SLURM_JOB_ID")),
+            'a' => env::var("SLURM_ARRAY_TASK_ID").unwrap_or_else(|_| "4294967294".to_owned()),
             'j' => variable("SLURM_JOB_ID"),
             'J' => format!("{}.0", variable("SLURM_JOB_ID")),
-            'N' => variable("SLURMD_NODENAME").split('.').next().unwrap_or_default().to_owned(),
+            'N' if node.parse::<IpAddr>().is_ok() => node.to_owned(),
+            'N' => node.split('.').next().unwrap_or_default().to_owned(),
+            'n' => self.layout.locate(rank).0.to_string(),
             't' => rank.to_string(),
             'u' => variable("SLURM_JOB_USER"),
             'x' => variable("SLURM_JOB_NAME"),
@@ -160,39 +217,28 @@ fn command(given: &mut Given) -> Result<Vec<String>, Failure> {
     Ok(command)
 }
 
-fn one_machine(given: &mut Given) -> Result<(), Failure> {
-    match given.take("nodes").filter(|nodes| !slurm::allows_one_node(nodes)) {
-        Some(nodes) => Err(Failure::usage("", format!("--nodes={nodes}: Millgrid runs each job on a single node"))),
-        None => Ok(()),
-    }
-}
-
 /// Submits the command as a job, mirrors what it writes, and exits as it does.
 pub async fn outside(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let mut given = SYNTAX.parse(words)?.over(SYNTAX.environment("SRUN_")).over(SYNTAX.environment("SLURM_"));
     let arguments = command(&mut given)?;
     let name = arguments[0].rsplit('/').next().unwrap_or_default().to_owned();
-    let label = given.flag("label");
+    let mut passed = Vec::from_iter(given.flag("label").then(|| "--label".to_owned()));
+    for option in ["mpi", "distribution", "kill-on-bad-exit"] {
+        passed.extend(given.take(option).map(|value| format!("--{option}={value}")));
+    }
     let asked = Asked::new(&mut given, &name, Streams::Mirrored)?;
     given.finish("srun", "unbuffered quiet verbose cpu-bind");
     // Several processes are a step of their own, which needs this program on the worker too.
-    let body = match asked.processes.unwrap_or(1) {
-        1 if !label => "#!/bin/sh\nexport SLURM_NTASKS=1 SLURM_NPROCS=1\nexec \"$@\"\n".to_owned(),
-        count => format!("#!/bin/sh\nexec srun --ntasks={count} {} \"$@\"\n", if label { "--label" } else { "" }),
+    let body = match asked.processes {
+        1 if !passed.iter().any(|word| word == "--label") => {
+            "#!/bin/sh\nexport SLURM_NTASKS=1 SLURM_NPROCS=1\nexec \"$@\"\n".to_owned()
+        }
+        count => {
+            let passed = shlex::try_join(passed.iter().map(String::as_str)).unwrap_or_default();
+            format!("#!/bin/sh\nexec srun --ntasks={count} {passed} \"$@\"\n")
+        }
     };
     let built = batch::build(asked, Script { name, body: body.into_bytes(), arguments }, context).await?;
     built.notes.iter().for_each(|note| tell!("srun: {note}"));
     run::mirror(built, None, true, context).await
-}
-
-/// A process of a step, not started yet.
-fn process(step: &Step, rank: u32) -> Result<(Command, processes::Labelled), Failure> {
-    let words: Vec<OsString> = step.command.iter().map(OsString::from).collect();
-    let mut command = Command::new(&words[0]);
-    command.args(&words[1..]).envs(step.variables(rank));
-    if let Some(directory) = &step.directory {
-        command.current_dir(directory);
-    }
-    let labelled = processes::redirect(&mut command, step, rank)?;
-    Ok((command, labelled))
 }

@@ -4,10 +4,11 @@ use std::{
     collections::BTreeMap,
     env, fs,
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use bytes::Bytes;
+use jiff::Timestamp;
 use proto::{
     archives::PROJECT_PATH,
     limits::ARCHIVES_OF_A_JOB,
@@ -193,8 +194,14 @@ pub fn assemble(
         after,
         hold: options.hold,
         grace: options.grace.map(proto_duration),
+        not_before: options.at.map(|time| SystemTime::from(time).into()),
         ..JobSpec::default()
     };
+    let is_array = spec.array.is_some() || source.is_some();
+    options.nodes.apply(&mut spec, is_array)?;
+    if let Some(time) = options.at.filter(|time| Timestamp::now().duration_since(*time).as_mins() > 0) {
+        notes.push(format!("the start time {time} has passed, so the job can start at once"));
+    }
     if options.scheduled {
         spec.labels.insert(placeholders::SCHEDULE_LABEL.to_owned(), String::new());
     }

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use clap::builder::FalseyValueParser;
 
-use super::{image::Image, needs::Needs, project::Project, retrying::Retrying, rows::source::Sweeping};
+use super::{image::Image, needs::Needs, nodes::Nodes, project::Project, retrying::Retrying, rows::source::Sweeping};
 use crate::grammar::{
     array::{self, Array},
-    duration,
+    duration, moment,
     numbers::{self, AfterExit},
     pairs::{self, Variable},
     resources,
@@ -64,6 +64,9 @@ pub struct Options {
     /// Where tasks may run, and what else they take.
     #[command(flatten)]
     pub needs: Needs,
+    /// The nodes of a multi-node job.
+    #[command(flatten)]
+    pub nodes: Nodes,
     /// Add a label to the job; may be repeated
     #[arg(long, env = "MILLGRID_SUBMIT_LABEL", hide_env = true, value_parser = pairs::label, value_name = "KEY=VALUE", help_heading = "Job")]
     pub label: Vec<(String, String)>,
@@ -167,6 +170,9 @@ pub struct Options {
     /// Submit the job on hold, until `millgrid job release`
     #[arg(long, env = "MILLGRID_SUBMIT_HOLD", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue, help_heading = "Job")]
     pub hold: bool,
+    /// Start no earlier than this: 2027-01-04T06:00Z, a local time such as 18:00, or a delay such as +2h
+    #[arg(long, env = "MILLGRID_SUBMIT_AT", hide_env = true, value_parser = moment::parse, value_name = "WHEN", help_heading = "Job")]
+    pub at: Option<jiff::Timestamp>,
     /// Working directory on the worker [default: a new one for each attempt]
     #[arg(long, env = "MILLGRID_SUBMIT_CHDIR", hide_env = true, value_name = "DIR", help_heading = "Environment")]
     pub chdir: Option<String>,
@@ -226,6 +232,7 @@ impl Options {
             retries: self.retries.or(script.retries),
             retrying: self.retrying.over(script.retrying),
             needs: self.needs.over(script.needs),
+            nodes: self.nodes.over(script.nodes),
             label,
             env,
             secret,
@@ -249,6 +256,7 @@ impl Options {
             reuse: self.reuse || script.reuse,
             at_most_once: self.at_most_once || script.at_most_once,
             hold: self.hold || script.hold,
+            at: self.at.or(script.at),
             chdir: self.chdir.or(script.chdir),
             project: self.project.over(script.project),
             image: self.image.over(script.image),

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use client::row::Row;
 use proto::{
     template,
-    v1::{IndexRange, JobSpec},
+    v1::{IndexRange, JobSpec, Launch},
 };
 use serde::Serialize;
 
@@ -32,7 +32,8 @@ struct Staged {
 
 /// The first tasks. `rows` are the first of the job's, if it has such.
 pub fn first_tasks(spec: &JobSpec, rows: &[String]) -> Vec<FirstTask> {
-    let alone = [IndexRange::default()];
+    let last = if spec.launch() == Launch::First { 0 } else { spec.nodes.saturating_sub(1) };
+    let alone = [IndexRange { first: 0, last: last.into(), step: 1 }];
     let ranges = spec.array.as_ref().map_or(&alone[..], |array| &array.ranges);
     let indexes = ranges.iter().flat_map(|range| {
         let (first, stride) = (range.first, range.stride());

@@ -29,6 +29,7 @@ pub fn of_script(name: &str, head: &str) -> Result<Option<(Request, Option<Strin
 /// Completes the final options of a job whose script has `#SBATCH` lines, and returns what is left to ask the grid. The
 /// submitter's own queue, cpus and memory override the header's.
 pub fn complete(options: &mut Options, shape: Shape, mut placement: Placement) -> Placement {
+    let shape = shape.fit(&mut options.nodes);
     if options.queue.is_some() {
         placement.partitions.clear();
     }
@@ -47,9 +48,10 @@ pub fn complete(options: &mut Options, shape: Shape, mut placement: Placement) -
 mod tests {
     use std::time::Duration;
 
-    use proto::v1::Constraint;
+    use proto::v1::{Constraint, Launch};
 
     use super::*;
+    use crate::grammar::pairs::Variable;
 
     const SCRIPT: &str = "#!/bin/bash
 #SBATCH --job-name=fit{job} --array=[0-99:3%10]
@@ -116,6 +118,41 @@ module load x
         assert_eq!(size("--mem-per-cpu=2G -c8", Options { cpus: Some(4000), ..Options::default() }), "4 8192 0");
     }
 
+    /// Nodes x processes, the cpus and GPUs of one node, and `SLURM_TASKS_PER_NODE`.
+    fn spread(header: &str, nodes: Option<u32>) -> String {
+        let (Request { mut options, shape, placement }, _) =
+            of_script("s", &format!("#SBATCH {header}")).unwrap().unwrap();
+        options.nodes.count = nodes.or(options.nodes.count);
+        complete(&mut options, shape, placement);
+        let Some((count, procs)) = options.nodes.count.zip(options.nodes.procs) else { return "one".to_owned() };
+        assert_eq!(options.nodes.launch, Some(Launch::First));
+        let shares = options.env.iter().find(|variable| variable.name() == "SLURM_TASKS_PER_NODE");
+        let Some(Variable::Given(_, shares)) = shares else { panic!("{header}: no tasks per node") };
+        format!("{count}x{procs} {} {} {shares}", options.cpus.unwrap_or(1000) / 1000, options.gpus.unwrap_or(0))
+    }
+
+    #[test]
+    fn a_job_has_as_many_nodes_as_in_slurm() {
+        for (header, expected) in [
+            ("-N2", "2x1 1 0 1(x2)"),
+            ("-N4 --ntasks-per-node=8 -c2", "4x8 16 0 8(x4)"),
+            ("-N3 -n7", "3x3 3 0 3,2(x2)"),
+            ("-n5 --ntasks-per-node=2", "3x2 2 0 2(x2),1"),
+            ("-N3 -n2", "2x1 1 0 1(x2)"),
+            ("-N2-3 -c2", "2x1 2 0 1(x2)"),
+            ("-N1-4 -n8 --ntasks-per-node=4", "2x4 4 0 4(x2)"),
+            ("-w c[01-04]", "4x1 1 0 1(x4)"),
+            ("-N2 --gpus=8", "2x1 1 4 1(x2)"),
+            ("-N2 --gres=gpu:4 --ntasks-per-gpu=1", "2x4 4 4 4(x2)"),
+            ("-N2 -n8 --gpus-per-task=1", "2x4 4 4 4(x2)"),
+            ("-N4 -n1", "one"),
+            ("-N1-4 -n8", "one"),
+        ] {
+            assert_eq!(spread(header, None), expected, "{header}");
+        }
+        assert_eq!(spread("-N4 --ntasks-per-node=8", Some(2)), "2x8 8 0 8(x2)");
+    }
+
     #[test]
     fn what_cannot_be_meant_or_kept_is_refused_with_its_line() {
         for (lines, expected) in [
@@ -124,11 +161,12 @@ module load x
             ("#SBATCH --cpus-per-tsk=8\n", "s:1: "),
             ("#SBATCH -d after:3\n", "s:1: --dependency: `after:3` is not a supported dependency"),
             ("#SBATCH --comment='x\n", "s:1: a quote"),
-            ("#SBATCH -N 4\n", "s:1: --nodes: this asks for several nodes"),
-            ("#SBATCH -n 8\n#SBATCH --ntasks-per-node=4\n", "s:2: --ntasks-per-node: this asks for several nodes"),
-            ("#SBATCH -w c[01-04]\n", "s:1: --nodelist: this asks for several nodes"),
+            ("#SBATCH -N 257\n", "s:1: --nodes: this asks for 257 nodes"),
+            ("#SBATCH -N 4-2\n", "s:1: --nodes: expected a number of nodes"),
+            ("#SBATCH -N2 -n8\n#SBATCH --ntasks-per-node=2\n", "s:2: --ntasks-per-node: the tasks of --ntasks need 4"),
+            ("#SBATCH -N2 -n9000\n", "s:1: --ntasks: a multi-node job has at most 4096"),
             ("#SBATCH --gres=lscratch:10\n", "s:1: --gres: `lscratch` is not a resource"),
-            ("#SBATCH --begin=16:00\n", "s:1: --begin: "),
+            ("#SBATCH --begin=25:00\n", "s:1: --begin: "),
         ] {
             let refused = of_script("s", lines).unwrap_err().to_string();
             assert!(refused.starts_with(expected), "{refused}");

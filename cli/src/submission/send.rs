@@ -50,12 +50,26 @@ pub async fn store(
 ) -> Result<Vec<JobSpec>, Failure> {
     complete(&mut jobs, grid, context).await?.upload(grid, context).await?;
     let mut specs = Vec::with_capacity(jobs.len());
-    for Built { mut spec, chunks, .. } in jobs {
+    for Built { spec, chunks, .. } in jobs {
         upload::upload(grid, chunks).await?;
-        spec.labels.remove(placeholders::SCHEDULE_LABEL);
-        specs.push(spec);
+        specs.push(unmarked(spec));
     }
     Ok(specs)
+}
+
+/// Like [`store`], for a dry run: nothing is uploaded.
+pub async fn unstored(
+    mut jobs: Vec<Built>,
+    grid: &client::Grid,
+    context: &context::Context,
+) -> Result<Vec<JobSpec>, Failure> {
+    complete(&mut jobs, grid, context).await?.plan(grid, context).await?;
+    Ok(jobs.into_iter().map(|built| unmarked(built.spec)).collect())
+}
+
+fn unmarked(mut spec: JobSpec) -> JobSpec {
+    spec.labels.remove(placeholders::SCHEDULE_LABEL);
+    spec
 }
 
 /// A dry run of [`send_all`], which uploads nothing. It fails where that would, but a job that fits no pool has a plan

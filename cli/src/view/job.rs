@@ -1,6 +1,6 @@
 //! A job.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use proto::v1;
 use serde::Serialize;
@@ -11,9 +11,9 @@ use super::{
     spec::Spec,
     task::Task,
     text,
-    times::{Moment, age, local, moment},
+    times::{Moment, age, from_now, local, moment},
 };
-use crate::grammar::words::Word;
+use crate::grammar::{duration, words::Word};
 
 /// A job as JSON has it.
 #[derive(Debug, Serialize)]
@@ -29,6 +29,16 @@ pub struct Job {
     labels: BTreeMap<String, String>,
     priority: i32,
     task_count: u64,
+    /// The number of nodes of a multi-node job; otherwise null.
+    nodes: Option<u32>,
+    /// The node whose end made a multi-node job fail.
+    failed_node: Option<u32>,
+    /// The start time that the job is waiting for, if any.
+    not_before: Moment,
+    /// The number of its attempts that were evicted for other queues.
+    evictions: u64,
+    /// The CPU time that those attempts lost.
+    lost_cpu_seconds: f64,
     tasks: Counts,
     /// The reports of the running tasks; null if there are none.
     progress: Option<Progress>,
@@ -100,6 +110,11 @@ impl From<&v1::Job> for Job {
             labels: job.labels.clone(),
             priority: job.priority,
             task_count: job.task_count,
+            nodes: super::some(job.nodes),
+            failed_node: job.failed_node,
+            not_before: moment(job.not_before),
+            evictions: job.evictions,
+            lost_cpu_seconds: job.lost_cpu_seconds,
             tasks: Counts { waiting, queued, leased, running, succeeded, failed, cancelled, skipped },
             progress: job.progress.as_ref().map(Progress::from),
             exit_code: job.exit_code,
@@ -166,6 +181,9 @@ pub fn facts(job: &v1::Job) -> Vec<(&'static str, String)> {
     if view.held {
         line("held", format!("yes; release it with `millgrid job release {}`", view.id));
     }
+    if view.not_before.is_some() {
+        line("starts", format!("in {} at the earliest   {}", from_now(view.not_before), local(view.not_before)));
+    }
     let labels = pairs(&view.labels);
     let labels = if labels.is_empty() { labels } else { format!("   labels {labels}") };
     line("queue", format!("{}   owner {}   priority {}{labels}", view.queue, view.owner, view.priority));
@@ -198,7 +216,12 @@ pub fn facts(job: &v1::Job) -> Vec<(&'static str, String)> {
     if let Some(cause) = view.cause.as_ref().filter(|_| job.state() != v1::JobState::Succeeded) {
         let code = view.exit_code.map(|code| format!(" {code}")).unwrap_or_default();
         let signal = if job.signal == 0 { String::new() } else { format!(" {}", job.signal) };
-        line("cause", format!("{cause}{code}{signal}"));
+        let node = view.failed_node.map(|node| format!(" on node {node}")).unwrap_or_default();
+        line("cause", format!("{cause}{code}{signal}{node}"));
+    }
+    if view.evictions > 0 {
+        let lost = duration::short(Duration::from_secs(view.lost_cpu_seconds as u64));
+        line("evicted", format!("{}, losing {lost} of CPU time", super::counted(view.evictions, "time")));
     }
     if let Some(reason) = text(&job.reason) {
         line("reason", reason);

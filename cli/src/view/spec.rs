@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::{
     some,
-    times::seconds,
+    times::{Moment, moment, seconds},
     worker::{cpus, memory},
 };
 use crate::grammar::{duration, words::Word};
@@ -22,6 +22,12 @@ pub struct Spec {
     archives: Vec<Archive>,
     python_environment: Option<PythonEnvironment>,
     resources: Resources,
+    /// The number of nodes; null unless it is a multi-node job, like the next three.
+    nodes: Option<u32>,
+    procs: Option<u32>,
+    launch: Option<&'static str>,
+    ready_time: Option<f64>,
+    not_before: Moment,
     alternatives: Vec<Resources>,
     constraints: Vec<Constraint>,
     licenses: BTreeMap<String, u32>,
@@ -157,6 +163,12 @@ impl From<&v1::JobSpec> for Spec {
                 .clone()
                 .map(|one| PythonEnvironment { requirements: some(one.requirements), python: some(one.python) }),
             resources: spec.resources.unwrap_or_default().into(),
+            nodes: some(spec.nodes),
+            procs: some(spec.nodes).map(|_| some(spec.procs).unwrap_or(spec.resources.unwrap_or_default().gpus.max(1))),
+            launch: some(spec.nodes).map(|_| if spec.launch() == v1::Launch::First { "first" } else { "each" }),
+            ready_time: some(spec.nodes)
+                .map(|_| span(&spec.ready_time).unwrap_or(proto::limits::READY_MS as f64 / 1000.0)),
+            not_before: moment(spec.not_before),
             alternatives: spec.alternatives.iter().map(|one| (*one).into()).collect(),
             constraints: spec.constraints.iter().map(constraint).collect(),
             licenses: spec.licenses.clone(),
@@ -187,6 +199,11 @@ impl Spec {
     /// Names and values for people: the settings beyond the defaults.
     pub fn lines(&self) -> Vec<(&'static str, String)> {
         let mut lines = vec![("needs", self.resources.words())];
+        if let (Some(nodes), Some(procs), Some(launch)) = (self.nodes, self.procs, self.launch) {
+            lines[0].1.push_str(" per node");
+            let processes = if procs == 1 { "process" } else { "processes" };
+            lines.push(("nodes", format!("{nodes}, with {procs} {processes} each   launch {launch}")));
+        }
         lines.extend(self.alternatives.iter().map(|one| ("or", one.words())));
         let mut line = |name, words: Vec<String>| {
             if !words.is_empty() {

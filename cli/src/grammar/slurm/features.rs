@@ -64,7 +64,7 @@ fn operand(letters: &mut Peekable<Chars<'_>>, depth: usize) -> Result<Clauses, M
         let count: String = std::iter::from_fn(|| letters.next_if(char::is_ascii_digit)).collect();
         if count != "1" {
             return Err(Malformed::new(format!(
-                "`*{count}` counts nodes, and Millgrid runs each job on a single node"
+                "`*{count}` asks for a feature on some nodes only, but all nodes of a job have the same constraints"
             )));
         }
     }

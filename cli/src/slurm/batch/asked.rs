@@ -29,8 +29,8 @@ pub struct Asked {
     pub surroundings: Surroundings,
     /// The submitter's environment variables that the job inherits.
     pub export: Export,
-    /// The number of processes, if one was requested.
-    pub processes: Option<u64>,
+    /// The number of processes on all nodes.
+    pub processes: u64,
     /// The options that only the grid can resolve.
     pub placement: Placement,
 }
@@ -54,14 +54,15 @@ impl Asked {
             .into_os_string()
             .into_string()
             .map_err(|path| Failure::local(format!("the path {path:?} is not UTF-8 text")))?;
-        let Request { mut options, shape, placement } = Request::take(given).map_err(invalid)?;
+        let Request { mut options, shape, placement } = Request::take(given).map_err(Invalid::into_failure)?;
+        let shape = shape.fit(&mut options.nodes);
         let placement = Placement { needs_partition: true, shape, ..placement };
         options.name.get_or_insert_with(|| template::literal(name).into_owned());
         let scaled = shape.memory(options.cpus.unwrap_or(DEFAULT_CPU_MILLI), options.gpus.unwrap_or_default());
         options.mem = options.mem.or(scaled);
         options.env = variables::surroundings(&options, &shape, &directory);
         let (surroundings, warning) = surroundings(given, &options, directory, streams)?;
-        let export = read(given, "export", Export::parse).map_err(invalid)?.unwrap_or_default();
+        let export = read(given, "export", Export::parse).map_err(Invalid::into_failure)?.unwrap_or_default();
         if surroundings.requeue {
             let rule =
                 RetryRule { cause: Cause::ExitCode.into(), exit_codes: vec![REQUEUE_CODE], ..RetryRule::default() };
@@ -74,12 +75,8 @@ impl Asked {
         if let Some(warning) = warning {
             options.env.push(Variable::Given(step::SIGNAL.to_owned(), warning));
         }
-        Ok(Self { options, surroundings, export, processes: shape.processes, placement })
+        Ok(Self { options, surroundings, export, processes: shape.total(), placement })
     }
-}
-
-fn invalid(Invalid { option, problem }: Invalid) -> Failure {
-    Failure::usage("", format!("Invalid --{option} specification: {problem}"))
 }
 
 /// The script's surroundings, and the signal that steps are to get before the time limit.
@@ -105,7 +102,7 @@ fn surroundings(
         Some("append" | "a") => true,
         Some(other) => return Err(Failure::usage("", format!("Invalid --open-mode specification: {other}"))),
     };
-    let signal = read(given, "signal", slurm::signal).map_err(invalid)?;
+    let signal = read(given, "signal", slurm::signal).map_err(Invalid::into_failure)?;
     // `--signal` implies `--requeue`: a warned script typically saves its work and asks to be restarted.
     let requeue = (given.flag("requeue") | signal.is_some()) && !options.at_most_once;
     let (warning, steps) = match signal {

@@ -18,7 +18,10 @@ pub async fn run(words: &[String], one_line: bool, context: &Context) -> Result<
     match what.as_str() {
         "job" | "jobs" => jobs(name, one_line, context).await,
         "hostnames" | "hostname" => {
-            let list = name.map(str::to_owned).or_else(|| std::env::var("SLURM_JOB_NODELIST").ok()).unwrap_or_default();
+            let own = || {
+                ["SLURM_JOB_NODELIST", "MILLGRID_NODE_ADDRESSES"].into_iter().find_map(|name| std::env::var(name).ok())
+            };
+            let list = name.map(str::to_owned).or_else(own).unwrap_or_default();
             let hosts = hosts(&list).ok_or_else(|| Failure::usage("", format!("Invalid hostlist: {list}")))?;
             hosts.iter().try_for_each(|host| output::line(host))?;
             Ok(0)
@@ -78,12 +81,16 @@ fn job(line: &Line) -> String {
     let job = &*line.job;
     let spec = job.spec.as_ref();
     let array = match &line.part {
-        Part::Whole(_) => String::new(),
+        Part::Whole(_) | Part::Nodes(_) => String::new(),
         Part::Element(task) => format!(" ArrayJobId={} ArrayTaskId={}", job.id, task.index),
         Part::Waiting(indexes) => format!(" ArrayJobId={} ArrayTaskId={indexes}", job.id),
     };
     let id = line.number();
     let cpus = tell(Column::Cpus);
+    let width = job.nodes.max(1);
+    let memory =
+        columns::memory(spec.and_then(|spec| spec.resources).unwrap_or_default().memory_mib * u64::from(width));
+    let eligible = tell(Column::Eligible);
     let restarts = line.task().map_or(0, |task| task.attempt.saturating_sub(1));
     let requeue = u8::from(!spec.is_some_and(|spec| spec.at_most_once));
     let submit = columns::time(moment(job.create_time), Manner::Accounting);
@@ -92,8 +99,8 @@ fn job(line: &Line) -> String {
         if line.state() == state::PENDING { String::new() } else { format!("\n   NodeList={}", tell(Column::Nodes)) };
     format!(
         "JobId={id}{array} JobName={}\n   UserId={}\n   Priority={} Account={}\n   JobState={} Reason={} Dependency={}\n   \
-         Requeue={requeue} Restarts={restarts} BatchFlag=1 ExitCode={}\n   RunTime={} TimeLimit={}\n   SubmitTime={submit}\n   \
-         StartTime={} EndTime={}\n   Partition={}{nodes}\n   NumNodes=1 NumCPUs={cpus} TRES=cpu={cpus},mem={}\n   WorkDir={}",
+         Requeue={requeue} Restarts={restarts} BatchFlag=1 ExitCode={}\n   RunTime={} TimeLimit={}\n   SubmitTime={submit} EligibleTime={eligible}\n   \
+         StartTime={} EndTime={}\n   Partition={}{nodes}\n   NumNodes={width} NumCPUs={cpus} TRES=cpu={cpus},mem={memory},node={width}\n   WorkDir={}",
         tell(Column::Name),
         tell(Column::User),
         tell(Column::Priority),
@@ -107,7 +114,6 @@ fn job(line: &Line) -> String {
         tell(Column::Start),
         if ended { tell(Column::End) } else { "Unknown".to_owned() },
         tell(Column::Partition),
-        tell(Column::Memory),
         tell(Column::WorkDir),
     )
 }
@@ -129,9 +135,10 @@ async fn partitions(name: Option<&str>, context: &Context) -> Result<u8, Failure
             "UP"
         };
         record(&format!(
-            "PartitionName={}\n   Default={default}\n   DefaultTime=NONE\n   MaxNodes=1 MaxTime=UNLIMITED MinNodes=1\n   Nodes={}\n   \
+            "PartitionName={}\n   Default={default}\n   DefaultTime=NONE\n   MaxNodes={} MaxTime=UNLIMITED MinNodes=1\n   Nodes={}\n   \
              State={state} TotalCPUs={cpus} TotalNodes={}\n   DefMemPerNode=UNLIMITED MaxMemPerNode=UNLIMITED\n",
             queue.name,
+            proto::limits::NODES,
             names.join(","),
             workers.len()
         ))?;

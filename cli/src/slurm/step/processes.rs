@@ -1,33 +1,90 @@
 //! The processes of a step: started together, told together to end, and waited for.
 
 use std::{
-    fs::{File, OpenOptions},
-    io::{self, BufRead, BufReader, PipeReader, Read, Write},
-    os::unix::{
-        fs::OpenOptionsExt,
-        process::{CommandExt, ExitStatusExt},
-    },
-    path::Path,
-    process::{Command, ExitStatus, Stdio},
+    io,
+    os::unix::process::{CommandExt, ExitStatusExt},
+    process::{Command, ExitStatus},
+    thread::JoinHandle,
     time::{Duration, SystemTime},
 };
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{SIGNAL, Step, process};
+use super::{
+    SIGNAL, Step,
+    streams::{self, Broadcast},
+};
 use crate::{failure::Failure, grammar::slurm, signals::Signals, terminal::tell};
 
-/// Runs the step to its end. Its exit code is the highest of its processes'.
-pub fn run(step: &Step) -> Result<u8, Failure> {
-    let warning = warning();
-    if step.count == 1 && !step.label && warning.is_none() {
-        // A single process without labels or a warning signal needs no supervision, and replaces this one.
-        let (mut command, _) = process(step, 0)?;
-        return Ok(not_started(step, &command.exec()));
+/// A child of this process.
+#[derive(Debug)]
+pub enum Member {
+    /// The step's process of this rank.
+    Rank(u32),
+    /// A program that starts several of the step's processes, each under an `srun` that reports its end.
+    Launcher {
+        /// The launch agent, or `mpiexec`.
+        command: Command,
+        /// The text that the program reads before the step's input.
+        header: String,
+        /// The lowest rank that it starts.
+        first_rank: u32,
+    },
+}
+
+/// Runs a single process. Without labels or a warning signal it needs no supervision, and replaces this one.
+pub fn run_one(step: &Step, rank: u32) -> Result<u8, Failure> {
+    if step.label || std::env::var_os(SIGNAL).is_some() {
+        return supervise(step, vec![Member::Rank(rank)], false);
     }
+    let error = prepare(step, Member::Rank(rank), None)?.0.exec();
+    Ok(not_started(&step.command[0], &error))
+}
+
+/// Runs members to their end, and returns the highest of their exit codes. With `broadcasts`, each gets a copy of the
+/// input; otherwise they share it.
+pub fn supervise(step: &Step, members: Vec<Member>, broadcasts: bool) -> Result<u8, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::local(format!("can't wait for processes: {error}")))?;
-    runtime.block_on(wait(step, warning))
+    runtime.block_on(wait(step, members, broadcasts.then(Broadcast::default)))
+}
+
+/// A member's command with its streams, and the threads that copy its output.
+fn prepare(
+    step: &Step,
+    member: Member,
+    broadcast: Option<&mut Broadcast>,
+) -> Result<(Command, Vec<JoinHandle<()>>), Failure> {
+    let names = [step.output.as_str(), step.error.as_str()];
+    match member {
+        Member::Rank(rank) => {
+            let mut command = step.process(rank);
+            match broadcast {
+                _ if !step.input.is_empty() => _ = command.stdin(streams::input(step, rank)?),
+                Some(broadcast) => broadcast.add(&mut command, String::new())?,
+                None => {}
+            }
+            let label = step.label.then(|| format!("{rank}: "));
+            let copies = streams::redirect(&mut command, step, rank, names, label.as_deref())?;
+            Ok((command, copies))
+        }
+        Member::Launcher { mut command, header, first_rank } => {
+            // Output from another node arrives in pieces, which would break into the lines of other processes.
+            let prefix = broadcast.is_some().then_some("");
+            match broadcast {
+                Some(broadcast) => broadcast.add(&mut command, header)?,
+                None if has_shared_input(step) => _ = command.stdin(streams::input(step, 0)?),
+                None => {}
+            }
+            let names = names.map(|name| if streams::is_shared(name) { name } else { "" });
+            let copies = streams::redirect(&mut command, step, first_rank, names, prefix)?;
+            Ok((command, copies))
+        }
+    }
+}
+
+fn has_shared_input(step: &Step) -> bool {
+    !step.input.is_empty() && streams::is_shared(&step.input)
 }
 
 /// The signal that processes get before the time limit, and its timing.
@@ -68,39 +125,64 @@ fn number(name: &str) -> Option<Signal> {
     named.into_iter().find(|(one, signal)| *one == name || Some(signal.as_raw()) == number).map(|(_, signal)| signal)
 }
 
-async fn wait(step: &Step, warning: Option<(Signal, Duration)>) -> Result<u8, Failure> {
+/// A member that was started.
+struct Running {
+    /// `None` once it has ended.
+    process: Option<Pid>,
+    /// `None` for a launcher.
+    rank: Option<u32>,
+}
+
+async fn wait(step: &Step, members: Vec<Member>, mut broadcast: Option<Broadcast>) -> Result<u8, Failure> {
+    let mut signals = Signals::new(&[libc::SIGTERM, libc::SIGINT, libc::SIGHUP, libc::SIGUSR1, libc::SIGUSR2])?;
+    let shared_input = has_shared_input(step).then(|| streams::input(step, 0)).transpose()?;
     let mut children = tokio::task::JoinSet::new();
-    let mut running: Vec<Option<Pid>> = Vec::new();
-    let mut copies = Vec::new();
-    for rank in 0..step.count {
-        let (command, labelled) = process(step, rank).inspect_err(|_| tell(&running, Signal::KILL))?;
+    let (mut running, mut copies) = (Vec::new(), Vec::new());
+    for (at, member) in members.into_iter().enumerate() {
+        let rank = if let Member::Rank(rank) = member { Some(rank) } else { None };
+        let (command, threads) = prepare(step, member, broadcast.as_mut()).inspect_err(|_| stop(&running))?;
+        let program = command.get_program().to_string_lossy().into_owned();
         let mut child = match tokio::process::Command::from(command).spawn() {
             Ok(child) => child,
             Err(error) => {
-                tell(&running, Signal::KILL);
-                return Ok(not_started(step, &error));
+                stop(&running);
+                return Ok(not_started(&program, &error));
             }
         };
-        running.push(child.id().and_then(|id| Pid::from_raw(id as i32)));
-        copies.extend(labelled.into_iter().map(|(from, to)| std::thread::spawn(move || copy(from, rank, to))));
-        children.spawn(async move { (rank, child.wait().await) });
+        running.push(Running { process: child.id().and_then(|id| Pid::from_raw(id as i32)), rank });
+        copies.extend(threads);
+        children.spawn(async move { (at, child.wait().await) });
     }
-    let mut signals = Signals::new(&[libc::SIGTERM, libc::SIGINT, libc::SIGHUP, libc::SIGUSR1, libc::SIGUSR2])?;
-    let (early, after) = warning.map_or((None, Duration::ZERO), |(signal, after)| (Some(signal), after));
+    match (broadcast, shared_input) {
+        (Some(broadcast), Some(file)) => broadcast.start(file),
+        (Some(broadcast), None) if step.input.is_empty() => broadcast.start(io::stdin()),
+        // Dropping the broadcast ends each launcher's input after its header.
+        _ => {}
+    }
+    let (early, after) = warning().map_or((None, Duration::ZERO), |(signal, after)| (Some(signal), after));
     let mut due = std::pin::pin!(tokio::time::sleep(after));
-    let (mut warned, mut code) = (early.is_none(), 0);
+    let (mut warned, mut stopped, mut code) = (early.is_none(), false, 0);
     loop {
         tokio::select! {
             ended = children.join_next() => {
                 let Some(ended) = ended else { break };
-                let (rank, status) = ended.map_err(|error| Failure::local(format!("a process is lost: {error}")))?;
-                running[rank as usize] = None;
-                code = code.max(exit_code(rank, status?));
+                let (at, status) = ended.map_err(|error| Failure::local(format!("a process is lost: {error}")))?;
+                running[at].process = None;
+                let ended = exit_code(step, running[at].rank, status?);
+                // The processes that are stopped here don't hide the code of the one that failed.
+                if !stopped {
+                    code = code.max(ended);
+                }
+                if code != 0 && step.kill_on_bad_exit && !stopped {
+                    stopped = true;
+                    stop(&running);
+                }
             }
-            number = signals.any() => Signal::from_named_raw(number).into_iter().for_each(|signal| tell(&running, signal)),
+            number = signals.any() => Signal::from_named_raw(number).into_iter().for_each(|signal| send(&running, |_| Some(signal))),
             () = &mut due, if !warned => {
                 warned = true;
-                early.into_iter().for_each(|signal| tell(&running, signal));
+                // The `srun` behind a launcher warns its processes by itself.
+                send(&running, |rank| rank.and(early));
             }
         }
     }
@@ -110,92 +192,36 @@ async fn wait(step: &Step, warning: Option<(Signal, Duration)>) -> Result<u8, Fa
     Ok(code)
 }
 
-/// Sends a signal to the processes that still run.
-fn tell(running: &[Option<Pid>], signal: Signal) {
-    for process in running.iter().flatten() {
+/// Ends the members that still run. A launcher couldn't pass SIGKILL on.
+fn stop(running: &[Running]) {
+    send(running, |rank| Some(if rank.is_some() { Signal::KILL } else { Signal::TERM }));
+}
+
+/// Sends each member that still runs the signal for its rank.
+fn send(running: &[Running], signal: impl Fn(Option<u32>) -> Option<Signal>) {
+    for (process, signal) in running.iter().filter_map(|one| one.process.zip(signal(one.rank))) {
         // The error for a process that has just exited is harmless.
-        let _ = kill_process(*process, signal);
+        let _ = kill_process(process, signal);
     }
 }
 
-fn exit_code(rank: u32, status: ExitStatus) -> u8 {
-    let node = std::env::var("SLURMD_NODENAME").unwrap_or_default();
-    match (status.code(), status.signal()) {
-        (Some(0), _) => 0,
-        (Some(code), _) => {
-            tell!("srun: error: {node}: task {rank}: Exited with exit code {code}");
-            (code & 0xff) as u8
-        }
+fn exit_code(step: &Step, rank: Option<u32>, status: ExitStatus) -> u8 {
+    let (code, how) = match (status.code(), status.signal().unwrap_or(0)) {
+        (Some(code), _) => ((code & 0xff) as u8, format!("Exited with exit code {code}")),
         (None, signal) => {
-            let signal = signal.unwrap_or(0);
-            tell!("srun: error: {node}: task {rank}: Ended by signal {signal}");
-            128u8.saturating_add(u8::try_from(signal).unwrap_or(0))
+            (128u8.saturating_add(u8::try_from(signal).unwrap_or(0)), format!("Ended by signal {signal}"))
         }
+    };
+    if let Some(rank) = rank.filter(|_| code != 0) {
+        tell!("srun: error: {}: task {rank}: {how}", step.layout.name(rank));
     }
+    code
 }
 
-/// Reports why the program could not start; returns the errno as the exit code, as Slurm's `srun` does.
-fn not_started(step: &Step, error: &io::Error) -> u8 {
-    tell!("srun: error: execve(): {}: {error}", step.command[0]);
+/// Reports why a program could not start; returns the errno as the exit code, as Slurm's `srun` does.
+fn not_started(program: &str, error: &io::Error) -> u8 {
+    tell!("srun: error: execve(): {program}: {error}");
     error.raw_os_error().and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
-}
-
-/// A process's output pipes, each with the destination of its labelled lines.
-pub type Labelled = Vec<(PipeReader, Box<dyn Write + Send>)>;
-
-/// Gives a process its files.
-pub fn redirect(command: &mut Command, step: &Step, rank: u32) -> Result<Labelled, Failure> {
-    // File names are relative to the directory in which the process starts.
-    let directory = Path::new(step.directory.as_deref().unwrap_or_default());
-    let open = |name: &str| {
-        let path = directory.join(step.file(name, rank));
-        let mut options = OpenOptions::new();
-        // Processes that share a file append to it, and only the first of them empties it.
-        let is_first = rank == 0 || step.file(name, rank) != step.file(name, 0);
-        options.create(true).write(true).custom_flags(libc::O_APPEND).truncate(is_first && !step.append);
-        options.open(&path).map_err(|error| Failure::file("write", &path, &error))
-    };
-    if !step.input.is_empty() {
-        let path = directory.join(step.file(&step.input, rank));
-        let file = File::open(&path).map_err(|error| Failure::file("read", &path, &error))?;
-        command.stdin(file);
-    }
-    let mut labelled: Labelled = Vec::new();
-    let output = if step.output.is_empty() { None } else { Some(open(&step.output)?) };
-    let error = match step.error.is_empty() {
-        true => output.as_ref().map(File::try_clone).transpose()?,
-        false => Some(open(&step.error)?),
-    };
-    let mut pipe = |to: Box<dyn Write + Send>| {
-        let (reader, writer) = io::pipe()?;
-        labelled.push((reader, to));
-        Ok::<_, Failure>(Stdio::from(writer))
-    };
-    match output {
-        Some(file) => _ = command.stdout(file),
-        None if step.label => _ = command.stdout(pipe(Box::new(io::stdout()))?),
-        None => {}
-    }
-    match error {
-        Some(file) => _ = command.stderr(file),
-        None if step.label => _ = command.stderr(pipe(Box::new(io::stderr()))?),
-        None => {}
-    }
-    Ok(labelled)
-}
-
-/// Copies lines with the number of their process in front.
-fn copy(from: impl Read, rank: u32, mut to: impl Write) {
-    let mut from = BufReader::new(from);
-    let mut line = Vec::new();
-    // A line without an end is passed on in pieces.
-    while (&mut from).take(64 << 10).read_until(b'\n', &mut line).is_ok_and(|count| count > 0) {
-        let text = [format!("{rank}: ").as_bytes(), &line].concat();
-        if to.write_all(&text).is_err() {
-            return;
-        }
-        line.clear();
-    }
 }
 
 #[cfg(test)]

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, time::Duration};
 use proto::{
     archives::PROJECT_PATH,
     v1::{
-        Cause, Constraint, Dependency, DependencyCondition, JobSpec, Output, PythonEnvironment, Resources, RetryPolicy,
-        RetryRule,
+        Cause, Constraint, Dependency, DependencyCondition, JobSpec, Launch, Output, PythonEnvironment, Resources,
+        RetryPolicy, RetryRule,
     },
 };
 use toml_edit::{Array, InlineTable, Key, Value};
@@ -15,7 +15,7 @@ use super::SCHEMA;
 use crate::{
     failure::Failure,
     grammar::{array, duration, needs::DEFAULT_CPU_MILLI, words::Word},
-    view::worker::cpus,
+    view::{times::moment, worker::cpus},
 };
 
 /// Fields of a file, one a line; empty values are left out.
@@ -97,6 +97,13 @@ pub fn write(id: u64, spec: &JobSpec) -> Result<String, Failure> {
         }
     }
     lines.add("resources", resources(&spec.resources.unwrap_or_default()));
+    lines.add_some("nodes", i64::from(spec.nodes));
+    lines.add_some("procs", i64::from(spec.procs));
+    match spec.launch() {
+        Launch::Unspecified => {}
+        Launch::Each => lines.add("launch", "each"),
+        Launch::First => lines.add("launch", "first"),
+    }
     lines.add_list("alternatives", spec.alternatives.iter().map(resources).collect());
     let constraints = |preferred: bool| spec.constraints.iter().filter(move |one| one.preferred == preferred);
     lines.add_list("constraints", constraints(false).map(Constraint::text).collect());
@@ -107,6 +114,7 @@ pub fn write(id: u64, spec: &JobSpec) -> Result<String, Failure> {
         ("queue_time_limit", &spec.queue_time_limit),
         ("total_time_limit", &spec.total_time_limit),
         ("grace", &spec.grace),
+        ("ready_time", &spec.ready_time),
     ];
     for (key, span) in spans {
         lines.add_some(key, span.as_ref().map(time).unwrap_or_default());
@@ -128,6 +136,7 @@ pub fn write(id: u64, spec: &JobSpec) -> Result<String, Failure> {
     lines.add_table("outputs", grouped(spec.outputs.iter().map(|output| (output.glob.clone(), published(output)))));
     lines.add_table("after", grouped(spec.after.iter().map(|after| (after.job_id.to_string(), condition(after)))));
     lines.add_some("hold", spec.hold);
+    lines.add_some("at", moment(spec.not_before).map(|time| time.to_string()).unwrap_or_default());
     Ok(lines.0.join("\n") + "\n")
 }
 

@@ -10,18 +10,18 @@ use super::document::{Entry, Field};
 use crate::{
     failure::Failure,
     grammar::{
-        duration,
+        duration, moment,
         needs::{self, DEFAULT_CPU_MILLI},
         numbers::MAX_EXIT_CODES,
         pairs, resources,
         retrying::{self, RetryOn},
         staging::{self, Staged},
     },
-    submission::{image, options::Options},
+    submission::{image, nodes, options::Options},
 };
 
 /// The fields that are allowed at the top, in `[defaults]` and in a job.
-pub const SHARED: [&str; 32] = [
+pub const SHARED: [&str; 37] = [
     "queue",
     "labels",
     "priority",
@@ -54,6 +54,11 @@ pub const SHARED: [&str; 32] = [
     "image_user",
     "entrypoint",
     "grace",
+    "nodes",
+    "procs",
+    "launch",
+    "ready_time",
+    "at",
 ];
 
 /// Sets what one entry says; false if it is none of [`SHARED`]. Local files are looked for from `folder` on.
@@ -128,6 +133,11 @@ pub fn set(options: &mut Options, entry: &Entry<'_>, folder: &Path) -> Result<bo
         "image_secret" => options.image.secret = Some(field.parsed(image::secret)?),
         "image_user" => options.image.user = Some(field.parsed(image::user)?),
         "entrypoint" => options.image.entrypoint = Some(field.text()?),
+        "nodes" => options.nodes.count = Some(field.whole(1, proto::limits::NODES)?),
+        "procs" => options.nodes.procs = Some(field.whole(1, proto::limits::PROCS)?),
+        "launch" => options.nodes.launch = Some(field.parsed(nodes::launch)?),
+        "ready_time" => options.nodes.ready_time = Some(field.parsed(nodes::ready_time)?),
+        "at" => options.at = Some(field.parsed(moment::parse)?),
         _ => return Ok(false),
     }
     Ok(true)

@@ -31,7 +31,7 @@ const ARRAY: [&str; 10] =
 const MAX_NESTING: usize = 100;
 
 /// Options and their field names in a job file. An option precedes any option that is a prefix of it.
-const WORDS: [(&str, &str); 30] = [
+const WORDS: [(&str, &str); 35] = [
     ("each-line", "array.lines"),
     ("each-csv", "array.csv"),
     ("delimiter", "array.delimiter"),
@@ -58,6 +58,11 @@ const WORDS: [(&str, &str); 30] = [
     ("image-user", "image_user"),
     ("image", "image"),
     ("entrypoint", "entrypoint"),
+    ("nodes", "nodes"),
+    ("procs", "procs"),
+    ("launch", "launch"),
+    ("ready-time", "ready_time"),
+    ("alt", "alternatives"),
     ("name", "name"),
     ("env", "env"),
     ("in", "inputs"),

@@ -134,6 +134,9 @@ fn a_mistake_is_shown_in_its_place() {
             "[[job]]\ncommand = ['x']\nat_most_once = true\nretry = { retries = 1 }",
             "f:4: `retry.retries`: a job with `at_most_once`",
         ),
+        ("[[job]]\ncommand = ['x']\nready_time = '1m'", "f:3: `ready_time`: it applies only to a multi-node job"),
+        ("[[job]]\ncommand = ['x']\nnodes = 2\narray = '0-3'", "f:3: `nodes`: a multi-node job can't be an array"),
+        ("[[job]]\ncommand = ['x', '{slot}']", "f:2: `command`: the placeholder `{slot}` has no value"),
         ("[defaults]\nchdir = 'x'\n[[job]]\ncommand = ['x']", "f:2: `chdir`: `x` is not absolute"),
         ("[[job]]\ncommand = ['x']\nafter = { b = 'any' }", "f:3: `job.after.b`: no job of this file is called `b`"),
         (
@@ -311,6 +314,16 @@ proptest! {
         (built.spec.array, built.spec.files) = (spec.array.clone(), spec.files.clone());
         prop_assert_eq!(&built.spec, &spec, "{}", text);
     }
+}
+
+#[test]
+fn nodes_and_a_start_time_are_exported() {
+    let text = "[[job]]\ncommand = ['x']\nqueue = 'q'\nnodes = 3\nprocs = 2\nlaunch = 'first'\nready_time = '1m'\n\
+                at = 2100-01-01T01:00:00+01:00";
+    let spec = read_text(text, &[]).unwrap().jobs.remove(0).spec;
+    assert_eq!((spec.nodes, spec.procs, spec.launch()), (3, 2, proto::v1::Launch::First));
+    assert_eq!((spec.ready_time.unwrap().seconds, spec.not_before.unwrap().seconds), (60, 4_102_444_800));
+    assert_eq!(read_text(&export::write(42, &spec).unwrap(), &[]).unwrap().jobs[0].spec, spec);
 }
 
 #[test]

@@ -54,6 +54,8 @@ impl Placement {
             if !values.is_empty() {
                 spec.constraints.push(Constraint {
                     label: WORKER_LABEL.to_owned(),
+                    // A job with more nodes than names needs other workers too.
+                    preferred: !negated && values.len() < spec.nodes as usize,
                     values,
                     negated,
                     ..Constraint::default()

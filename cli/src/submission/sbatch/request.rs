@@ -4,6 +4,7 @@ use proto::{limits::PRIORITY, template};
 
 use super::{placement::Placement, shape::Shape};
 use crate::{
+    failure::Failure,
     getopt::Given,
     grammar::{
         Malformed, array,
@@ -21,6 +22,13 @@ pub struct Invalid {
     pub problem: Malformed,
 }
 
+impl Invalid {
+    /// The error in the words of Slurm's commands.
+    pub fn into_failure(self) -> Failure {
+        Failure::usage("", format!("Invalid --{} specification: {}", self.option, self.problem))
+    }
+}
+
 /// A job as Slurm's options describe it.
 #[derive(Debug, Default)]
 pub struct Request {
@@ -35,15 +43,12 @@ pub struct Request {
 impl Request {
     /// Takes every option that it knows out of `given`.
     pub fn take(given: &mut Given) -> Result<Self, Invalid> {
-        if given.take("begin").is_some_and(|begin| begin != "now") {
-            let problem = "Millgrid doesn't support delayed starts; submit the job with --hold, and release it later";
-            return Err(Invalid { option: "begin", problem: Malformed::new(problem) });
-        }
         let mut options = Options {
             name: given.take("job-name").map(|name| template::literal(&name).into_owned()),
             array: read(given, "array", |text| array::parse(without_brackets(text).as_str()))?,
             time: read(given, "time", slurm::time_limit)?.flatten(),
             priority: priority(given)?,
+            at: read(given, "begin", slurm::begin)?.flatten(),
             hold: given.flag("hold"),
             // A job with `--no-requeue` never starts twice, even if its machine is lost.
             at_most_once: given.flag("no-requeue"),

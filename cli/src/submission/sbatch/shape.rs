@@ -1,6 +1,9 @@
-//! The resources that Slurm's options add up to, on the one machine that a job runs on.
+//! The resources that Slurm's options add up to, on each of a job's nodes.
 
-use proto::v1::Constraint;
+use proto::{
+    limits,
+    v1::{Constraint, Launch},
+};
 
 use super::{
     placement::Placement,
@@ -14,7 +17,7 @@ use crate::{
         resources,
         slurm::{self, Gpus, count},
     },
-    submission::options::Options,
+    submission::{nodes::Nodes, options::Options},
 };
 
 /// The worker's label that a GPU's type is compared with.
@@ -23,11 +26,15 @@ pub const GPU_MODEL_LABEL: &str = "gpu_model";
 /// The requests that scale with a job's final size, or that its script reads back.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Shape {
-    /// The number of processes, if one was requested.
+    /// The number of nodes; `None` if the job isn't a multi-node job.
+    pub nodes: Option<u32>,
+    /// The number of processes on all nodes, if one was requested.
     pub processes: Option<u64>,
+    /// The value of `--ntasks-per-node`.
+    pub per_node: Option<u64>,
     /// The value of `--cpus-per-task`.
     pub cpu_milli_per_process: Option<u64>,
-    /// The cpus of all processes together.
+    /// The cpus of all processes on one node.
     pub cpu_milli: Option<u64>,
     /// The value of `--mem-per-cpu`.
     pub mib_per_cpu: Option<u64>,
@@ -39,16 +46,23 @@ impl Shape {
     /// Takes the options for resources out of `given`. Memory that is counted per cpu or GPU is left to [`Self::memory`].
     pub(super) fn take(given: &mut Given, options: &mut Options, placement: &mut Placement) -> Result<Self, Invalid> {
         let (tasks, per_node) = (read(given, "ntasks", count)?, read(given, "ntasks-per-node", count)?);
-        check_one_node(given, tasks, per_node, placement.nodes.len())?;
-        let mut processes = tasks.or(per_node);
-        let mut gpus = gpus(given, processes.unwrap_or(1))?;
+        let nodes = node_count(given, tasks, per_node, placement.nodes.len() as u64)?;
+        let mut processes = tasks.or(per_node.map(|count| count * nodes));
+        let mut gpus = gpus(given, processes.unwrap_or(1).div_ceil(nodes), nodes)?;
         if let Some(per_gpu) = read(given, "ntasks-per-gpu", count)? {
-            let tasks = *processes.get_or_insert(per_gpu * u64::from(gpus.count.max(1)));
-            gpus.count = gpus.count.max(tasks.div_ceil(per_gpu) as u32);
+            let tasks = *processes.get_or_insert(per_gpu * u64::from(gpus.count.max(1)) * nodes);
+            gpus.count = gpus.count.max(tasks.div_ceil(nodes).div_ceil(per_gpu) as u32);
         }
+        let on_node = processes.map(|count| count.div_ceil(nodes)).max(per_node);
+        if nodes > 1 && on_node > Some(limits::PROCS.into()) {
+            let problem = Malformed::new(format!("a multi-node job has at most {} tasks per node", limits::PROCS));
+            return Err(Invalid { option: if per_node.is_some() { "ntasks-per-node" } else { "ntasks" }, problem });
+        }
+        let nodes = (nodes > 1).then_some(nodes as u32);
+        options.nodes.count = nodes;
         let cpu_milli_per_process = read(given, "cpus-per-task", resources::cpu_milli)?;
         // With `--overcommit`, all processes share the cpus of one.
-        let slots = if given.flag("overcommit") { Some(1) } else { processes.max(per_node) };
+        let slots = if given.flag("overcommit") { Some(1) } else { on_node };
         let of_processes = (cpu_milli_per_process.is_some() || slots.is_some())
             .then(|| cpu_milli_per_process.unwrap_or(DEFAULT_CPU_MILLI).saturating_mul(slots.unwrap_or(1)));
         let of_gpus = read(given, "cpus-per-gpu", resources::cpu_milli)?.filter(|_| gpus.count > 0);
@@ -77,7 +91,38 @@ impl Shape {
         if mib == Some(1) {
             given.decline("mem=1");
         }
-        Ok(Self { processes, cpu_milli_per_process, cpu_milli: options.cpus, mib_per_cpu, mib_per_gpu })
+        Ok(Self {
+            nodes,
+            processes,
+            per_node,
+            cpu_milli_per_process,
+            cpu_milli: options.cpus,
+            mib_per_cpu,
+            mib_per_gpu,
+        })
+    }
+
+    /// The number of processes that `srun` starts by default.
+    pub fn total(&self) -> u64 {
+        self.processes.unwrap_or(self.width())
+    }
+
+    /// The number of nodes, which is at least 1.
+    pub fn width(&self) -> u64 {
+        self.nodes.map_or(1, u64::from)
+    }
+
+    /// Completes a multi-node job's final options as Slurm means them. Returns this shape, with the nodes and processes
+    /// that `--nodes` and `--procs` may have changed.
+    pub fn fit(self, nodes: &mut Nodes) -> Self {
+        let Some(count) = nodes.count else { return self };
+        let asked = self.total().div_ceil(self.width()).max(self.per_node.unwrap_or(1));
+        let procs = u64::from(*nodes.procs.get_or_insert(asked as u32));
+        nodes.launch.get_or_insert(Launch::First);
+        if (Some(count), procs) == (self.nodes, asked) {
+            return self;
+        }
+        Self { nodes: Some(count), processes: Some(procs * u64::from(count)), per_node: Some(procs), ..self }
     }
 
     /// The memory for so many cpus and GPUs, if it was requested for each.
@@ -87,8 +132,8 @@ impl Shape {
     }
 }
 
-/// The largest of the requests for GPUs.
-fn gpus(given: &mut Given, processes: u64) -> Result<Gpus, Invalid> {
+/// The largest of the requests for GPUs, for one node with this many processes.
+fn gpus(given: &mut Given, processes: u64, nodes: u64) -> Result<Gpus, Invalid> {
     let counts_sockets = given.names().any(|name| name == "gpus-per-socket");
     let sockets = if counts_sockets { read(given, "sockets-per-node", count)?.unwrap_or(1) } else { 1 };
     let mut all = read(given, "gres", slurm::generic_resources)?.unwrap_or_default();
@@ -96,23 +141,28 @@ fn gpus(given: &mut Given, processes: u64) -> Result<Gpus, Invalid> {
         [("gpus", 1), ("gpus-per-node", 1), ("gpus-per-socket", sockets), ("gpus-per-task", processes)]
     {
         if let Some(Gpus { count, model }) = read(given, option, slurm::gpus)? {
+            // `--gpus` counts those of all nodes.
+            let count = if option == "gpus" { count.div_ceil(nodes as u32) } else { count };
             all = Gpus { count: all.count.max(count.saturating_mul(times as u32)), model: model.or(all.model) };
         }
     }
     Ok(all)
 }
 
-/// Refuses every way of asking for several nodes: on one, the job would be smaller than requested.
-fn check_one_node(given: &mut Given, tasks: Option<u64>, per_node: Option<u64>, named: usize) -> Result<(), Invalid> {
-    let nodes = given.take("nodes");
-    let option = match &nodes {
-        // Slurm gives a job no more nodes than it has tasks.
-        Some(nodes) if !slurm::allows_one_node(nodes) && tasks != Some(1) => "nodes",
-        _ if tasks.zip(per_node).is_some_and(|(tasks, per_node)| tasks > per_node) => "ntasks-per-node",
-        None if named > 1 => "nodelist",
-        _ => return Ok(()),
-    };
-    let problem = "this asks for several nodes, and Millgrid runs each job on a single node; request its CPUs with \
-                   --ntasks and --cpus-per-task, or use an array for independent work";
-    Err(Invalid { option, problem: Malformed::new(problem) })
+/// The fewest nodes that satisfy the options. `named` is the number of names in `--nodelist`.
+fn node_count(given: &mut Given, tasks: Option<u64>, per_node: Option<u64>, named: u64) -> Result<u64, Invalid> {
+    let range = read(given, "nodes", slurm::node_range)?;
+    let needed = tasks.zip(per_node).map_or(1, |(tasks, per_node)| tasks.div_ceil(per_node));
+    if let Some(most) = range.as_ref().map(|range| *range.end()).filter(|most| *most < needed) {
+        let problem = format!("the tasks of --ntasks need {needed} nodes, but --nodes allows only {most}");
+        return Err(Invalid { option: "ntasks-per-node", problem: Malformed::new(problem) });
+    }
+    let (option, asked) = range.map_or(("nodelist", named), |range| ("nodes", *range.start()));
+    // Slurm gives a job no more nodes than it has tasks.
+    let count = asked.max(needed).min(tasks.unwrap_or(u64::MAX));
+    if count > u64::from(limits::NODES) {
+        let problem = Malformed::new(format!("this asks for {count} nodes; a job has at most {}", limits::NODES));
+        return Err(Invalid { option: if count == needed { "ntasks-per-node" } else { option }, problem });
+    }
+    Ok(count)
 }

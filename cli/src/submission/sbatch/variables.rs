@@ -29,11 +29,34 @@ pub fn basic(options: &Options, shape: &Shape) -> Vec<Variable> {
     if let Some(cpu_milli) = options.cpus {
         // `--cpus` may have replaced the header's request.
         let requested = shape.cpu_milli_per_process.filter(|_| options.cpus == shape.cpu_milli);
-        let each = requested.unwrap_or(cpu_milli / shape.processes.unwrap_or(1));
+        let each = requested.unwrap_or(cpu_milli / shape.total().div_ceil(shape.width()));
         variables.push(given("SLURM_CPUS_PER_TASK", (each / 1000).max(1)));
     }
     variables.extend(shape.processes.map(|count| given("SLURM_NTASKS", count)));
+    if shape.nodes.is_some() {
+        variables.extend(of_nodes(shape));
+    }
     variables
+}
+
+fn of_nodes(shape: &Shape) -> impl Iterator<Item = Variable> + use<> {
+    let sizes = [
+        given("SLURM_JOB_NUM_NODES", shape.width()),
+        given("SLURM_NNODES", shape.width()),
+        given("SLURM_TASKS_PER_NODE", per_node(shape.total(), shape.width())),
+    ];
+    sizes.into_iter().chain(shape.per_node.map(|count| given("SLURM_NTASKS_PER_NODE", count)))
+}
+
+/// An even division of `total` among nodes, in Slurm's notation: `3,2(x2)`.
+pub fn per_node(total: u64, nodes: u64) -> String {
+    let (each, rest) = (total / nodes, total % nodes);
+    let run = |(count, times): (u64, u64)| match times {
+        0 => None,
+        1 => Some(count.to_string()),
+        _ => Some(format!("{count}(x{times})")),
+    };
+    [(each + 1, rest), (each, nodes - rest)].into_iter().filter_map(run).collect::<Vec<_>>().join(",")
 }
 
 /// The variables that a batch script of Slurm finds in its environment, but for what only the worker knows.
@@ -50,18 +73,20 @@ pub fn surroundings(options: &Options, shape: &Shape, directory: &str) -> Vec<Va
         text("SLURM_SUBMIT_HOST", &rustix::system::uname().nodename().to_string_lossy()),
         given("SLURM_CLUSTER_NAME", "millgrid"),
         given("SLURM_CPUS_ON_NODE", cpus),
-        given("SLURM_JOB_CPUS_PER_NODE", cpus),
-        given("SLURM_TASKS_PER_NODE", shape.processes.unwrap_or(1)),
+        given("SLURM_JOB_CPUS_PER_NODE", per_node(cpus * shape.width(), shape.width())),
     ]);
-    variables.extend(["SLURM_JOB_NUM_NODES", "SLURM_NNODES"].map(|name| given(name, 1)));
+    if shape.nodes.is_none() {
+        variables.extend(of_nodes(shape));
+    }
     variables.extend(["SLURM_NODEID", "SLURM_PROCID", "SLURM_LOCALID", "SLURM_GTIDS"].map(|name| given(name, 0)));
     variables.extend(shape.processes.map(|count| given("SLURM_NPROCS", count)));
     variables.extend(shape.mib_per_cpu.map(|mib| given("SLURM_MEM_PER_CPU", mib)));
     variables.extend(shape.mib_per_gpu.map(|mib| given("SLURM_MEM_PER_GPU", mib)));
     variables.extend(options.mem.map(|mib| given("SLURM_MEM_PER_NODE", mib)));
-    variables.extend(
-        options.gpus.into_iter().flat_map(|gpus| ["SLURM_GPUS", "SLURM_GPUS_ON_NODE"].map(|name| given(name, gpus))),
-    );
+    if let Some(gpus) = options.gpus.map(u64::from) {
+        variables.extend([given("SLURM_GPUS", gpus * shape.width()), given("SLURM_GPUS_ON_NODE", gpus)]);
+        variables.extend(shape.nodes.map(|_| given("SLURM_GPUS_PER_NODE", gpus)));
+    }
     if let Some(array) = &options.array {
         let ranges = &array.ranges;
         let last = |range: &IndexRange| range.first + range.count().saturating_sub(1) * range.stride();
@@ -78,12 +103,12 @@ pub fn surroundings(options: &Options, shape: &Shape, directory: &str) -> Vec<Va
 /// Updates the variables that name a job's queue and size, after the grid has settled these.
 pub(super) fn refresh(spec: &mut JobSpec) {
     let resources = spec.resources.unwrap_or_default();
-    let cpus = resources.cpu_milli.div_ceil(1000).to_string();
+    let (cpus, nodes) = (resources.cpu_milli.div_ceil(1000), u64::from(spec.nodes.max(1)));
     let queue = if spec.queue.is_empty() { "default" } else { &spec.queue };
     for (name, value) in [
         ("SLURM_JOB_PARTITION", template::literal(queue).into_owned()),
-        ("SLURM_CPUS_ON_NODE", cpus.clone()),
-        ("SLURM_JOB_CPUS_PER_NODE", cpus),
+        ("SLURM_CPUS_ON_NODE", cpus.to_string()),
+        ("SLURM_JOB_CPUS_PER_NODE", per_node(cpus * nodes, nodes)),
         ("SLURM_GPUS_ON_NODE", resources.gpus.to_string()),
         ("SLURM_MEM_PER_NODE", resources.memory_mib.to_string()),
     ] {

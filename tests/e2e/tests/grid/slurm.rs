@@ -56,6 +56,36 @@ fn partitions_features_and_nodes_choose_the_worker() {
     assert_eq!([1, 2].map(|job| grid.task(job)["worker"].clone()), ["worker-2", "worker-1"]);
     let refused = grid.shell("sbatch --test-only -p nosuch --wrap true; [ $? = 1 ]").ok();
     refused.complains(&["invalid partition specified: nosuch", "millgrid queue create nosuch"]);
-    let several = grid.shell("printf '#SBATCH -N 4\\ntrue\\n' | millgrid submit -; [ $? = 2 ]").ok();
-    several.complains(&["stdin:1: --nodes: this asks for several nodes"]);
+}
+
+#[test]
+fn srun_starts_a_step_on_every_node_of_a_job() {
+    let grid = Grid::start(Options { workers: 2, cpus: 2, ..Options::default() });
+    grid.shell(SETUP).ok();
+    let script = r#"#!/bin/sh
+#SBATCH -N 2 --ntasks-per-node 2 -o out
+echo $SLURM_NNODES $SLURM_NTASKS $SLURM_TASKS_PER_NODE $(scontrol show hostnames | wc -l)
+export WORD=kept
+echo read | srun -l sh -c 'echo $MILLGRID_NODE_RANK $SLURM_NODEID $SLURM_LOCALID $WORD $(cat)' | sort
+srun -n 2 -o step sh -c 'echo $SLURM_PROCID; exit $((SLURM_PROCID * 3))'
+"#;
+    fs::write(grid.file("job.sh"), script).unwrap();
+    let output =
+        grid.shell("sbatch -Q -W job.sh; echo $?; cat out; sacct -X -n -P -o JobID,NNodes,AllocCPUS,State,ExitCode");
+    let ranks = "0: 0 0 0 kept read\n1: 0 0 1 kept read\n2: 1 1 0 kept read\n3: 1 1 1 kept read\n";
+    assert_eq!(output.ok().stdout, format!("3\n2 4 2(x2) 2\n{ranks}1|2|4|FAILED|3:0\n"));
+    assert!(grid.shell("sort step").ok().stdout.starts_with("0\n1\n"));
+}
+
+#[test]
+fn a_job_begins_later_and_is_requeued_from_outside() {
+    let grid = Grid::start(Options { workers: 1, ..Options::default() });
+    grid.shell(SETUP).ok();
+    let output = grid.shell(
+        r#"set -e; sbatch -Q --begin=now+1day --wrap true; squeue -h -o '%i %t %r'; scontrol requeue 1 || echo pending
+        sbatch -Q --wrap '[ -n "$SLURM_RESTART_COUNT" ] || { touch started; exec sleep 600; }'
+        until [ -e started ]; do sleep 0.05; done
+        scontrol requeue 2; millgrid wait 2 > /dev/null; scontrol show job 2 | grep -o 'Restarts=.'"#,
+    );
+    assert_eq!(output.ok().stdout, "1 PD BeginTime\npending\nRestarts=1\n");
 }

@@ -1,0 +1,130 @@
+//! MPI programs. Slurm connects their processes through PMI; here `mpiexec` does, and starts each through `srun` again.
+//!
+//! Started directly, Open MPI would abort, and each process of MPICH would succeed as a world of one.
+
+use std::{
+    env,
+    ffi::OsString,
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+};
+
+use proto::secrets::is_variable;
+
+use super::{
+    Step,
+    processes::{self, Member},
+    remote::{self, Orders},
+};
+use crate::{failure::Failure, terminal::tell};
+
+/// The first argument of the `srun` that `mpiexec` starts for each rank.
+pub const FLAG: &str = "--millgrid-rank";
+/// The beginnings of the names of MPI's libraries.
+const LIBRARIES: [&str; 5] = ["libmpi.", "libmpi_", "libmpich", "libmpicxx", "libmpifort"];
+/// The prefixes of the variables that `mpiexec` passes on or sets by itself.
+const OWN_VARIABLES: [&str; 5] = ["OMPI_", "PRTE_", "PMIX_", "PMI_", "HYDRA_"];
+
+/// The `mpiexec` that has to start this step, if any. `mode` is the value of `--mpi`.
+pub fn launcher(step: &Step, mode: Option<&str>) -> Result<Option<PathBuf>, Failure> {
+    if mode == Some("none") {
+        return Ok(None);
+    }
+    let directory = Path::new(step.directory.as_deref().unwrap_or_default());
+    let name = step.command[0].as_str();
+    let program = if name.contains('/') { Some(directory.join(name)) } else { on_path(name) };
+    let is_linked = program.is_some_and(|program| links_mpi(&output_of(Command::new("ldd").arg(program))));
+    if !is_linked && mode.is_none() {
+        return Ok(None);
+    }
+    let found = on_path("mpiexec").or_else(|| on_path("mpirun"));
+    if found.is_none() && step.layout.count > 1 {
+        if is_linked {
+            return Err(Failure::local(format!("`{name}` is an MPI program, but there is no `mpiexec` on the PATH"))
+                .hint("add the `bin` directory of its MPI to the PATH, or start separate processes with --mpi=none"));
+        }
+        tell!("srun: warning: --mpi is ignored: there is no `mpiexec` on the PATH");
+    }
+    Ok(found)
+}
+
+fn on_path(name: &str) -> Option<PathBuf> {
+    env::split_paths(&env::var_os("PATH")?).map(|directory| directory.join(name)).find(|path| path.is_file())
+}
+
+/// The standard output of a command; empty if it can't run.
+fn output_of(command: &mut Command) -> String {
+    let output = command.stdin(Stdio::null()).output();
+    output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
+}
+
+/// Whether the output of `ldd` lists a library of MPI.
+fn links_mpi(listing: &str) -> bool {
+    listing.lines().any(|line| LIBRARIES.iter().any(|name| line.trim_start().starts_with(name)))
+}
+
+/// The `mpiexec` that runs all of a step.
+pub fn member(mpiexec: &Path, step: &Step) -> Result<Member, Failure> {
+    let version = output_of(Command::new(mpiexec).arg("--version"));
+    let is_open_mpi = version.contains("Open MPI") || version.contains("OpenRTE");
+    let has_nodes = env::var_os("MILLGRID_RSH").is_some();
+    // Values stay out of the arguments, where other users could read them.
+    let is_directory = |(name, _): &(OsString, OsString)| remote::DIRECTORIES.iter().any(|one| name == one);
+    let (directories, others): (Vec<_>, Vec<_>) = remote::portable_variables().into_iter().partition(is_directory);
+    let names = others.into_iter().filter_map(|(name, _)| name.into_string().ok());
+    let is_passed = |name: &String| is_variable(name) && !OWN_VARIABLES.iter().any(|own| name.starts_with(own));
+    let names: Vec<String> = names.filter(is_passed).collect();
+
+    let mut command = Command::new(mpiexec);
+    command.args(["-n", &step.layout.count.to_string()]);
+    if is_open_mpi {
+        command.args(["--oversubscribe", "--bind-to", "none", "--allow-run-as-root"]);
+    }
+    if has_nodes {
+        let slots = (0..).zip(&step.layout.nodes).map(|(at, node)| (&node.name, step.layout.ranks(at).count()));
+        let hosts = slots.map(|(name, count)| format!("{name}:{count}")).collect::<Vec<_>>().join(",");
+        if is_open_mpi {
+            command.args(["--host", &hosts]).args(names.iter().flat_map(|name| ["-x", name]));
+        } else {
+            command.env_remove("HYDRA_HOST_FILE").args(["-hosts", &hosts, "-genvlist", &names.join(",")]);
+        }
+        command.args(["/bin/sh", "-c", &format!("exec {} \"$@\"", remote::SRUN), "srun"]);
+    } else {
+        // Otherwise mpiexec would take the job for one of Slurm's, and ask `srun` to start its daemons.
+        let local = [("OMPI_MCA_ras", "^slurm"), ("OMPI_MCA_plm", "^slurm"), ("HYDRA_RMK", "user")];
+        command.envs(local).envs([("PRTE_MCA_ras", "^slurm"), ("PRTE_MCA_plm", "^slurm"), ("HYDRA_LAUNCHER", "fork")]);
+        command.args(env::args_os().next());
+    }
+    command.arg(FLAG).arg(Orders::write(step, directories)?);
+    Ok(Member::Launcher { command, header: String::new(), first_rank: 0 })
+}
+
+/// Runs the process of the rank that `mpiexec` has given to this one.
+pub fn serve(orders: &str) -> Result<u8, Failure> {
+    let step = Orders::accept(orders)?;
+    let rank = ["OMPI_COMM_WORLD_RANK", "PMI_RANK", "PMIX_RANK"].into_iter().find_map(|name| env::var(name).ok());
+    let rank = rank.and_then(|rank| rank.parse().ok()).filter(|rank| *rank < step.layout.count).ok_or_else(|| {
+        Failure::local("this `mpiexec` doesn't tell its processes their ranks")
+            .hint("call `mpiexec` yourself, instead of srun")
+    })?;
+    processes::run_one(&step, rank)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mpi_is_recognized_by_its_libraries() {
+        for (library, expected) in [
+            ("libmpi.so.40", true),
+            ("libmpi_mpifh.so.40", true),
+            ("libmpich.so.12", true),
+            ("libmpir.so.23", false),
+            ("libmpfr.so.6", false),
+        ] {
+            let listing = format!("\tlinux-vdso.so.1 (0x1)\n\t{library} => /usr/lib/{library} (0x2)\n");
+            assert_eq!(links_mpi(&listing), expected, "{library}");
+        }
+    }
+}
