@@ -51,6 +51,7 @@ from ._jobs import Job
 from ._logs import LogLine
 from ._plot import Plot
 from ._progress import notify, progress
+from ._schedules import Schedule, ScheduleRun
 from ._spec import Needs, Options, Output, ProjectOptions
 from ._views import (
     Attempt,
@@ -126,6 +127,8 @@ __all__ = [
     "RemoteFunction",
     "RemoteTraceback",
     "ResultLost",
+    "Schedule",
+    "ScheduleRun",
     "StorageError",
     "Task",
     "TaskCounts",

@@ -15,6 +15,7 @@ from ._flow import Flow
 from ._jobs import Job
 from ._logs import LogLine
 from ._plot import Plot
+from ._schedules import Overlap, Schedule, ScheduleRun
 from ._views import Event, Explanation, JobInfo, OutputObject, Plan, Progress, Queue, Tasks, Worker
 
 if TYPE_CHECKING:
@@ -22,7 +23,8 @@ if TYPE_CHECKING:
 
     from ._calls.executor import GridExecutor
     from ._calls.payload import CallOptions
-    from ._spec import Options
+    from ._spec import Options, Time
+    from ._when import When
     from ._wire import jobs
 
 T = TypeVar("T")
@@ -142,6 +144,11 @@ class AsyncJob:
         await asyncio.to_thread(self.sync.retry, indexes, **options)
         return self
 
+    async def requeue(self, indexes: str | int | range | None = None) -> AsyncJob:
+        """Stops running tasks, all or some, and queues them again without using a retry."""
+        await asyncio.to_thread(self.sync.requeue, indexes)
+        return self
+
     async def hold(self) -> AsyncJob:
         """Has none of the job's tasks started until `release`."""
         await asyncio.to_thread(self.sync.hold)
@@ -216,6 +223,51 @@ class AsyncClient:
             WaitTimeout: Time ran out; the jobs go on.
         """
         return list(await asyncio.gather(*(job.wait(timeout) for job in waited)))
+
+    async def set_schedule(
+        self,
+        name: str,
+        /,
+        command: Sequence[str] | str = (),
+        *,
+        cron: str,
+        tz: str = "UTC",
+        overlap: Overlap = "skip",
+        catch_up: Time | None = None,
+        **options: Unpack[Options],
+    ) -> Schedule:
+        """Creates or replaces a schedule of yours; see `Client.set_schedule`."""
+        return await asyncio.to_thread(
+            lambda: self.sync.set_schedule(name, command, cron=cron, tz=tz, overlap=overlap, catch_up=catch_up, **options)
+        )
+
+    async def schedule(self, name: str, *, owner: str = "") -> Schedule:
+        """A schedule of yours, or of `owner`, with its last 100 runs."""
+        return await asyncio.to_thread(self.sync.schedule, name, owner=owner)
+
+    async def schedules(self, *, all: bool = False) -> list[Schedule]:
+        """Your schedules, or with `all` everyone's that you may see."""
+        return await asyncio.to_thread(self.sync.schedules, all=all)
+
+    async def pause_schedule(self, name: str, *, owner: str = "") -> Schedule:
+        """Stops a schedule from firing."""
+        return await asyncio.to_thread(self.sync.pause_schedule, name, owner=owner)
+
+    async def resume_schedule(self, name: str) -> Schedule:
+        """Lets a paused schedule fire again."""
+        return await asyncio.to_thread(self.sync.resume_schedule, name)
+
+    async def run_schedule(self, name: str) -> ScheduleRun:
+        """Starts an extra run now."""
+        return await asyncio.to_thread(self.sync.run_schedule, name)
+
+    async def backfill_schedule(self, name: str, start: When, end: When) -> Schedule:
+        """Runs the past slots from `start` to `end`, one after another."""
+        return await asyncio.to_thread(self.sync.backfill_schedule, name, start, end)
+
+    async def delete_schedule(self, name: str, *, owner: str = "") -> None:
+        """Deletes a schedule."""
+        await asyncio.to_thread(self.sync.delete_schedule, name, owner=owner)
 
     async def workers(self) -> list[Worker]:
         """All workers, by name."""

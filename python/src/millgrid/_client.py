@@ -18,23 +18,34 @@ from ._flow import Flow
 from ._grammar import refuse
 from ._grid import DEFAULT_TIMEOUT, Grid
 from ._jobs import Job, _wait_all
+from ._schedules import Overlap, Schedule, ScheduleRun, set_request
 from ._ship.archives import Archives
-from ._spec import Options, build
+from ._spec import Options, Time, build
 from ._storage import Storage
 from ._views import JobInfo, Plan, Queue, Worker
 from ._watch import Hub
+from ._when import When, timestamp
 from ._wire import (
+    BACKFILL_SCHEDULE,
     CLUSTER_STATUS,
+    DELETE_SCHEDULE,
     GET_JOB,
+    GET_SCHEDULE,
     LIST_JOBS,
     LIST_QUEUES,
+    LIST_SCHEDULES,
     LIST_WORKERS,
+    PAUSE_SCHEDULE,
     PLAN_JOBS,
+    RESUME_SCHEDULE,
+    RUN_SCHEDULE,
+    SET_SCHEDULE,
     SUBMIT_JOB,
     cluster,
     jobs,
     queues,
     request_id,
+    schedules,
     workers,
 )
 
@@ -219,6 +230,83 @@ class Client:
         """
         handles = [self.job(one) if isinstance(one, int) else one for one in waited]
         return _wait_all(self, handles, timeout, any_one=any)
+
+    # Schedules
+
+    def set_schedule(
+        self,
+        name: str,
+        /,
+        command: Sequence[str] | str = (),
+        *,
+        cron: str,
+        tz: str = "UTC",
+        overlap: Overlap = "skip",
+        catch_up: Time | None = None,
+        **options: Unpack[Options],
+    ) -> Schedule:
+        """Creates or replaces a schedule of yours, which submits a job at each time of a cron expression.
+
+        Args:
+            name: The schedule's name.
+            command: As in `submit`. `{slot}` and `{slot.date}` stand for the planned time.
+            cron: Five fields, such as `30 2 * * *`, or `@daily` and the like.
+            tz: An IANA time zone, such as `Europe/Berlin`.
+            overlap: What to do while the previous run lasts: `skip`, `queue`, `replace` or `allow`.
+            catch_up: How late a slot may still run after an outage; an hour by default.
+            options: Those of `submit`, except `at`, `request_id` and dependencies.
+        Raises:
+            InvalidArgument: An option isn't valid, or the expression never fires.
+        """
+        if "request_id" in options:
+            raise refuse("request_id", "a schedule is identified by its name", "leave it out")
+        request = set_request(name, cron, tz, overlap, catch_up)
+        request.request_id = request_id()
+        request.specs.append(build(command, options, self.settings.queue, self._blobs.store, self._archives, scheduled=True))
+        return Schedule.of(self._grid.call(SET_SCHEDULE, request))
+
+    def schedule(self, name: str, *, owner: str = "") -> Schedule:
+        """A schedule of yours, or of `owner`, with its last 100 runs.
+
+        Raises:
+            NotFound: There is no such schedule.
+        """
+        return Schedule.of(self._grid.call(GET_SCHEDULE, schedules.GetScheduleRequest(name=name, owner=owner)))
+
+    def schedules(self, *, all: bool = False) -> list[Schedule]:
+        """Your schedules, or with `all` everyone's that you may see, by owner and name."""
+        pages = self._grid.pages(LIST_SCHEDULES, schedules.ListSchedulesRequest(all=all))
+        return [Schedule.of(one) for page in pages for one in page.schedules]
+
+    def pause_schedule(self, name: str, *, owner: str = "") -> Schedule:
+        """Stops a schedule from firing. Jobs that it has submitted continue."""
+        request = schedules.PauseScheduleRequest(request_id=request_id(), name=name, owner=owner)
+        return Schedule.of(self._grid.call(PAUSE_SCHEDULE, request))
+
+    def resume_schedule(self, name: str) -> Schedule:
+        """Lets a paused schedule fire again, from its next slot on."""
+        request = schedules.ResumeScheduleRequest(request_id=request_id(), name=name)
+        return Schedule.of(self._grid.call(RESUME_SCHEDULE, request))
+
+    def run_schedule(self, name: str) -> ScheduleRun:
+        """Starts an extra run now. It has no job yet if the overlap rule makes it wait.
+
+        Raises:
+            Conflict: The overlap rule would skip the run.
+        """
+        request = schedules.RunScheduleRequest(request_id=request_id(), name=name)
+        return ScheduleRun.of(self._grid.call(RUN_SCHEDULE, request).runs[0])
+
+    def backfill_schedule(self, name: str, start: When, end: When) -> Schedule:
+        """Runs the past slots from `start` to `end`, both included and at most 1,000, one after another."""
+        request = schedules.BackfillScheduleRequest(
+            request_id=request_id(), name=name, start_time=timestamp("start", start), end_time=timestamp("end", end)
+        )
+        return Schedule.of(self._grid.call(BACKFILL_SCHEDULE, request))
+
+    def delete_schedule(self, name: str, *, owner: str = "") -> None:
+        """Deletes a schedule. Jobs that it has submitted continue."""
+        self._grid.call(DELETE_SCHEDULE, schedules.DeleteScheduleRequest(request_id=request_id(), name=name, owner=owner))
 
     # The grid
 

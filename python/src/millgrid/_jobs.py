@@ -28,6 +28,7 @@ from ._wire import (
     LIST_OUTPUTS,
     LIST_PROGRESS,
     RELEASE_JOB,
+    REQUEUE_JOB,
     RETRY_JOB,
     SET_JOB,
     Duration,
@@ -173,6 +174,8 @@ class Job:
             why = f"{why} {job.signal}"
         detail = next((one.detail for one in info.failures if one.detail), "")
         count = f", {info.tasks.failed} of {info.task_count} tasks" if info.task_count > 1 and info.tasks.failed else ""
+        if info.nodes:
+            count = "" if info.failed_node is None else f" on node {info.failed_node}"
         message = f"job {self.id} ({info.name}) {info.state}: {why}{count}" + (f": {detail}" if detail else "")
         if note := self._note(info):
             message += f"\n{one_line(note)}"
@@ -205,6 +208,8 @@ class Job:
 
     def _tail(self, info: JobInfo) -> str:
         index = next((one.indexes[0] for one in info.failures if one.indexes), None)
+        if info.failed_node is not None:
+            index = info.failed_node
         if index is None:
             return ""
         try:
@@ -321,7 +326,7 @@ class Job:
 
         if index is not None:
             return of(index)
-        wanted = grammar.indexes(spec.array.ranges) if spec.HasField("array") else (0,)
+        wanted = grammar.indexes(spec.array.ranges) if spec.HasField("array") else range(spec.nodes or 1)
         if not follow or self.task_count == 1:
             return (line for one in wanted for line in of(one))
         return _side_by_side(of(one) for one in wanted)
@@ -364,6 +369,16 @@ class Job:
         if scratch is not None:
             request.resources.scratch_gib = grammar.gib("scratch", scratch)
         self._client._grid.call(RETRY_JOB, request)
+        return self
+
+    def requeue(self, indexes: str | int | range | None = None) -> Job:
+        """Stops running tasks, all or some, and queues them again. They save their checkpoints, and use no retry.
+
+        Raises:
+            Conflict: None of the tasks is running, or the job runs `at_most_once`.
+        """
+        request = jobs.RequeueJobRequest(request_id=request_id(), job_id=self.id, ranges=_selection(indexes))
+        self._client._grid.call(REQUEUE_JOB, request)
         return self
 
     def hold(self) -> Job:

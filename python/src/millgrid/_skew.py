@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 
 from ._errors import Conflict
 from ._generated import NEW_FIELDS
-from ._wire import Message, jobs
+from ._wire import Message, jobs, schedules
 
 #: Fields that older coordinators drop: the name, the first version of the rules that knows it, and whether a job uses it.
 FIELDS: tuple[tuple[str, int, Callable[[jobs.JobSpec], bool]], ...] = NEW_FIELDS
@@ -37,6 +37,6 @@ class Rules:
 def _specs(request: Message) -> Iterable[jobs.JobSpec]:
     if isinstance(request, jobs.SubmitJobRequest):
         return (request.spec,)
-    if isinstance(request, (jobs.SubmitJobsRequest, jobs.PlanJobsRequest)):
+    if isinstance(request, (jobs.SubmitJobsRequest, jobs.PlanJobsRequest, schedules.SetScheduleRequest)):
         return request.specs
     return ()

@@ -17,9 +17,11 @@ from . import _sweeps
 from ._env import Env
 from ._files import Inputs, Store, add_inputs, check_below, check_inputs
 from ._grammar import CHUNK_BYTES, refuse
+from ._nodes import NodeOptions, add_nodes
 from ._ship import launcher
 from ._ship.archives import Archives
 from ._ship.project import Project
+from ._when import When, timestamp
 from ._wire import jobs
 
 if TYPE_CHECKING:
@@ -90,6 +92,8 @@ class Needs(TypedDict, total=False):
     after_element: JobRefs
     #: Start nothing until `Job.release`.
     hold: bool
+    #: The earliest start: a datetime (local if naive), a timedelta from now, `2027-01-04T06:00Z`, `18:00` or `+2h`.
+    at: When
     #: The time between SIGTERM and SIGKILL; 30 s by default.
     grace: Time
     #: Other resources instead, e.g. `[{"cpus": 8, "mem": "16G"}]`; the first that fit are taken.
@@ -134,7 +138,7 @@ class ProjectOptions(TypedDict, total=False):
     inputs: Inputs
 
 
-class Options(Needs, ImageOptions, ProjectOptions, total=False):
+class Options(Needs, ImageOptions, ProjectOptions, NodeOptions, total=False):
     """Options of a job of programs."""
 
     #: Indexes: `0-999%50`, a number of tasks, or a range.
@@ -164,11 +168,12 @@ class Options(Needs, ImageOptions, ProjectOptions, total=False):
 
 
 def build(command: Sequence[str] | str, options: Options, queue: str, store: Store, archives: Archives, *,
-          same_python: bool = False) -> jobs.JobSpec:
+          same_python: bool = False, scheduled: bool = False) -> jobs.JobSpec:
     """Makes the spec of a job, and stores its rows and files on the grid.
 
     Args:
         same_python: An environment of `uv` or `requirements` needs this interpreter's minor version.
+        scheduled: The job is part of a schedule, and so has the placeholders of its slot.
     Raises:
         InvalidArgument: An option isn't valid; `field` names it.
     """
@@ -188,6 +193,7 @@ def build(command: Sequence[str] | str, options: Options, queue: str, store: Sto
     spec.command.extend(words)
     spec.script = script
     add_image(spec, options)
+    add_nodes(spec, options)
     _tasks(spec, options, store)
     for glob, output in options.get("outputs", {}).items():
         to = output if isinstance(output, Output) else Output(output)
@@ -197,7 +203,7 @@ def build(command: Sequence[str] | str, options: Options, queue: str, store: Sto
         spec.outputs.add(glob=glob, prefix=to.prefix, optional=to.optional, stream=to.stream)
     _resuming(spec, options)
     add_inputs(spec, options.get("inputs", {}), store, archives)
-    _sweeps.warn_of_mistakes(spec, _check_placeholders(spec))
+    _sweeps.warn_of_mistakes(spec, _check_placeholders(spec, scheduled))
     project.add_to(spec, archives, store, same_python=same_python)
     launcher.wrap(spec, project, archives, store)
     if script and spec.ByteSize() > grammar.MAX_SPEC_BYTES:
@@ -247,6 +253,8 @@ def needs(options: Needs, queue: str, variables: Mapping[str, str]) -> jobs.JobS
         if value is not None:
             target = {"grace": spec.grace, "queue_time": spec.queue_time_limit, "total_time": spec.total_time_limit}
             target.get(field, spec.time_limit).CopyFrom(grammar.duration(field, value))
+    if "at" in options:
+        spec.not_before.CopyFrom(timestamp("at", options["at"]))
     _retries(spec, options)
     _after(spec, options)
     return spec
@@ -418,9 +426,9 @@ def add_rows(spec: jobs.JobSpec, rows: Iterable[Any], store: Store) -> None:
     spec.array.ranges.add(first=0, last=total - 1, step=1)
 
 
-def _check_placeholders(spec: jobs.JobSpec) -> set[str]:
+def _check_placeholders(spec: jobs.JobSpec, scheduled: bool) -> set[str]:
     """Refuses a placeholder that has no value; returns the names of all that the job uses."""
-    known = {*_sweeps.BUILT_IN, *spec.array.rows.placeholders}
+    known = {*_sweeps.BUILT_IN, *spec.array.rows.placeholders, *(_sweeps.OF_SLOT if scheduled else ())}
     places = [("command", word) for word in spec.command] + [("env", value) for value in spec.env.values()]
     places += [("inputs", text) for one in spec.inputs for text in (one.source, one.path)]
     places += [("outputs", text) for one in spec.outputs for text in (one.glob, one.prefix)] + [("name", spec.name)]

@@ -37,7 +37,8 @@ def converted(parameters: Mapping[str, Any]) -> dict[str, Any]:
         name = given.removeprefix("slurm_").removeprefix("millgrid_")
         if name in _ONE:
             if value != 1:
-                raise refuse(given, f"a call runs on one machine, in one process, not in {value}", "use a job for each")
+                hint = "for several nodes or processes, use `Client.submit(nodes=...)`, or submitit's Slurm executor with Millgrid's `sbatch`"
+                raise refuse(given, f"a call runs on one machine, in one process, not in {value}", hint)
         elif name in ("timeout_min", "time"):
             options["time"] = _time(value) if given != "time" else value
         elif name == "mem_gb":

@@ -16,6 +16,8 @@ from ._wire import jobs
 
 #: The placeholders that every task has a value for.
 BUILT_IN = ("index", "job", "attempt", "task.id")
+#: The placeholders that only the jobs of a schedule have.
+OF_SLOT = ("slot", "slot.date")
 _NUMBER = r"-?[0-9]{1,15}(?:\.[0-9]{1,9})?(?:[eE][-+]?[0-9]{1,2})?"
 #: From a warning here to the caller of `Client.submit`.
 _CALLER = 4

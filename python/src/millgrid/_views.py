@@ -138,6 +138,14 @@ class JobInfo(_Html):
     reused_job_id: int | None = None
     #: Published objects that another task of the job has overwritten.
     overwritten_outputs: int = 0
+    #: The number of nodes of a multi-node job, and the node whose end made it fail.
+    nodes: int | None = None
+    failed_node: int | None = None
+    #: The start time that the job is waiting for.
+    not_before: datetime.datetime | None = None
+    #: Attempts that were evicted for other queues, and the CPU time that they lost.
+    evictions: int = 0
+    lost_cpu_seconds: float = 0.0
 
     @property
     def ended(self) -> bool:
@@ -157,7 +165,8 @@ class JobInfo(_Html):
             job.priority, job.task_count, TaskCounts.of(job.tasks), _exit_code(job), word(jobs.Cause, job.cause),
             job.reason, moment(job, "create_time"), moment(job, "start_time"), moment(job, "end_time"), failures,
             job.cost_nanos / 1e9 if job.HasField("cost_nanos") else None, job.reused_tasks, job.reused_job_id or None,
-            job.overwritten_outputs,
+            job.overwritten_outputs, job.nodes or None, job.failed_node if job.HasField("failed_node") else None,
+            moment(job, "not_before"), job.evictions, job.lost_cpu_seconds,
         )  # fmt: skip
 
 
@@ -327,6 +336,8 @@ class Explanation(_Html):
     ahead: int | None
     estimated_start_time: datetime.datetime | None
     attempts: tuple[Attempt, ...]
+    #: The job for which a task of this job was last evicted, if you may see it.
+    evicted_for: int | None = None
 
     def __str__(self) -> str:
         lines = [self.summary]
@@ -343,6 +354,7 @@ class Explanation(_Html):
         return cls(
             one.job_id, optional["index"], state, one.summary, reasons, optional["position"], optional["ahead"],
             moment(one, "estimated_start_time"), tuple(Attempt.of(attempt) for attempt in one.attempts),
+            one.evicted_for or None,
         )  # fmt: skip
 
 
@@ -383,13 +395,15 @@ class Plan(_Html):
     reasons: tuple[Reason, ...]
     #: The reason why no pool could ever run the job; empty when one could.
     infeasible: str
+    #: The running tasks that the job could preempt now.
+    victims: int = 0
 
     @classmethod
     def of(cls, one: jobs.PlanJobsResponse.JobPlan) -> Plan:
         """Converts the protobuf message."""
         reasons = tuple(map(Reason.of, one.reasons))
         return cls(one.task_count, one.workers_that_fit, one.workers_free_now, one.workers, one.tasks_startable_now,
-                   reasons, one.infeasible)
+                   reasons, one.infeasible, one.victims)
 
 
 @dataclass(frozen=True)
@@ -437,6 +451,13 @@ class Queue(_Html):
     max_cpu_milli: int
     max_memory_mib: int
     max_queued: int
+    max_gpus: int = 0
+    #: Queues of a higher tier may evict the tasks of preemptible queues of a lower one.
+    tier: int = 0
+    preemptible: bool = False
+    #: Attempts in this queue that were evicted for other queues, and the CPU time that they lost.
+    evictions: int = 0
+    lost_cpu_seconds: float = 0.0
 
     @classmethod
     def of(cls, one: queues.Queue) -> Queue:
@@ -444,7 +465,8 @@ class Queue(_Html):
         limits = one.limits
         return cls(
             one.name, one.weight, one.paused, one.draining, one.queued, one.running, one.share, one.usage,
-            limits.max_running, limits.max_cpu_milli, limits.max_memory_mib, limits.max_queued,
+            limits.max_running, limits.max_cpu_milli, limits.max_memory_mib, limits.max_queued, limits.max_gpus,
+            one.preemption.tier, one.preemption.preemptible, one.evictions, one.lost_cpu_seconds,
         )  # fmt: skip
 
 

@@ -13,10 +13,11 @@ from ._generated import cluster_pb2 as cluster
 from ._generated import identity_pb2 as identity
 from ._generated import jobs_pb2 as jobs
 from ._generated import queues_pb2 as queues
+from ._generated import schedules_pb2 as schedules
 from ._generated import status_pb2 as status
 from ._generated import workers_pb2 as workers
 
-__all__ = ["Duration", "Message", "cluster", "identity", "jobs", "queues", "request_id", "status", "workers"]
+__all__ = ["Duration", "Message", "cluster", "identity", "jobs", "queues", "request_id", "schedules", "status", "workers"]
 
 Req = TypeVar("Req", bound=Message)
 Res = TypeVar("Res", bound=Message)
@@ -35,6 +36,10 @@ def _job(name: str, request: type[Req], response: type[Res]) -> Method[Req, Res]
     return Method(f"/millgrid.v1.JobService/{name}", request, response)
 
 
+def _schedule(name: str, request: type[Req], response: type[Res]) -> Method[Req, Res]:
+    return Method(f"/millgrid.v1.ScheduleService/{name}", request, response)
+
+
 SUBMIT_JOB = _job("SubmitJob", jobs.SubmitJobRequest, jobs.Job)
 SUBMIT_JOBS = _job("SubmitJobs", jobs.SubmitJobsRequest, jobs.SubmitJobsResponse)
 PLAN_JOBS = _job("PlanJobs", jobs.PlanJobsRequest, jobs.PlanJobsResponse)
@@ -46,6 +51,7 @@ LIST_TASKS = _job("ListTasks", jobs.ListTasksRequest, jobs.ListTasksResponse)
 LIST_OUTPUTS = _job("ListOutputs", jobs.ListOutputsRequest, jobs.ListOutputsResponse)
 CANCEL_JOB = _job("CancelJob", jobs.CancelJobRequest, jobs.CancelJobResponse)
 RETRY_JOB = _job("RetryJob", jobs.RetryJobRequest, jobs.Job)
+REQUEUE_JOB = _job("RequeueJob", jobs.RequeueJobRequest, jobs.Job)
 HOLD_JOB = _job("HoldJob", jobs.HoldJobRequest, jobs.Job)
 RELEASE_JOB = _job("ReleaseJob", jobs.ReleaseJobRequest, jobs.Job)
 SET_JOB = _job("SetJob", jobs.SetJobRequest, jobs.Job)
@@ -55,6 +61,15 @@ LIST_PROGRESS = _job("ListProgress", jobs.ListProgressRequest, jobs.ListProgress
 GET_HISTORY = _job("GetHistory", jobs.GetHistoryRequest, jobs.History)
 WATCH_JOBS = _job("WatchJobs", jobs.WatchJobsRequest, jobs.WatchJobsResponse)
 READ_LOGS = _job("ReadLogs", jobs.ReadLogsRequest, jobs.ReadLogsResponse)
+
+SET_SCHEDULE = _schedule("SetSchedule", schedules.SetScheduleRequest, schedules.Schedule)
+GET_SCHEDULE = _schedule("GetSchedule", schedules.GetScheduleRequest, schedules.Schedule)
+LIST_SCHEDULES = _schedule("ListSchedules", schedules.ListSchedulesRequest, schedules.ListSchedulesResponse)
+PAUSE_SCHEDULE = _schedule("PauseSchedule", schedules.PauseScheduleRequest, schedules.Schedule)
+RESUME_SCHEDULE = _schedule("ResumeSchedule", schedules.ResumeScheduleRequest, schedules.Schedule)
+RUN_SCHEDULE = _schedule("RunSchedule", schedules.RunScheduleRequest, schedules.Schedule)
+BACKFILL_SCHEDULE = _schedule("BackfillSchedule", schedules.BackfillScheduleRequest, schedules.Schedule)
+DELETE_SCHEDULE = _schedule("DeleteSchedule", schedules.DeleteScheduleRequest, schedules.DeleteScheduleResponse)
 
 LIST_QUEUES = Method("/millgrid.v1.QueueService/ListQueues", queues.ListQueuesRequest, queues.ListQueuesResponse)
 GET_QUEUE = Method("/millgrid.v1.QueueService/GetQueue", queues.GetQueueRequest, queues.Queue)
