@@ -2,7 +2,8 @@
 //!
 //! Each guest has a connection to `exec.sock`. The agent sends one framed `Exec`. The keeper answers with one byte that carries
 //! the descriptors of the guest's pipes or terminal, or none if it refuses, and later with one `Exited`. Input and output don't
-//! pass the keeper. It kills the guest when the connection or the task ends.
+//! pass the keeper. Each further byte from the agent is the number of a signal for the guest. The keeper kills the guest when
+//! the connection or the task ends.
 
 mod host;
 mod terminal;

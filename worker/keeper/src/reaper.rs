@@ -155,7 +155,9 @@ impl<'a> Reaper<'a> {
             let mut alone = self.clear_sandbox(&mut task, &mut until_ms, now_ms);
             if task.has_guests() {
                 alone = false;
-                if !self.shared.lock().has_grace(&task.key) {
+                let table = self.shared.lock();
+                if !table.has_grace(&task.key) {
+                    table.dismiss_guests(task.key);
                     until_ms.get_or_insert(now_ms + PATIENCE_MS);
                 }
             }

@@ -63,7 +63,10 @@ fn serve(shared: &Shared, control: &Arc<UnixStream>) {
     match started {
         // The outputs stay open here, so that the agent sees no end of them before the guest's own.
         Ok(_outputs) => {
-            let _ = (&**control).read(&mut [0]);
+            let mut signal = [0];
+            while (&**control).read_exact(&mut signal).is_ok() {
+                shared.lock().signal_guest(control, signal[0].into());
+            }
             shared.lock().dismiss_guest(control);
         }
         Err(error) => {
@@ -87,10 +90,11 @@ fn read_order(mut control: &UnixStream) -> Option<Exec> {
 fn start(shared: &Shared, order: Exec, control: &Arc<UnixStream>) -> io::Result<[OwnedFd; 2]> {
     let visit = order.key.and_then(|key| shared.lock().visit(key.into()));
     let visit = visit.ok_or_else(|| io::Error::other("the task's process has not started yet, or has ended"))?;
+    let is_part = order.is_part;
     let (spawned, Ends { of_guest: [_, stdout, stderr], of_agent }) =
         spawn(&visit, order).map_err(|error| io::Error::other(format!("can't start the command: {error}")))?;
     send_descriptors(control, &of_agent);
-    shared.lock().admit_guest(visit, spawned, Arc::clone(control));
+    shared.lock().admit_guest(visit, spawned, is_part, Arc::clone(control));
     Ok([stdout, stderr])
 }
 

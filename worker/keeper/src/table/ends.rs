@@ -78,7 +78,9 @@ impl ProcessTable {
     /// A child has ended, and has not been reaped: reaps it. None when it was no task's main process.
     pub fn reap(&mut self, pid: i32, now_ms: u64) -> Option<Leaving> {
         let Some(Main { key, failure, .. }) = self.pids.get_mut(&pid) else {
-            process::signal_group(pid, libc::SIGKILL);
+            if !self.may_leave_daemons(pid) {
+                process::signal_group(pid, libc::SIGKILL);
+            }
             if let Ok(reaped) = process::reap(pid) {
                 self.guest_reaped(pid, reaped);
             }

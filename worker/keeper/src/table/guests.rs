@@ -7,7 +7,13 @@ use worker_core::{End, Exit, Key, keeper::MAX_DETAIL};
 
 use super::ProcessTable;
 use crate::{
-    confinement::Confinement, process::Reaped, process_tree, protocol::Spawn, spawn::Spawned, task_tag::Mark, words,
+    confinement::Confinement,
+    process::{self, Reaped},
+    process_tree,
+    protocol::Spawn,
+    spawn::Spawned,
+    task_tag::Mark,
+    words,
 };
 
 /// The state that a guest shares with its task. The task's end waits for as long as this lives.
@@ -23,6 +29,8 @@ pub(crate) struct Visit {
 pub(super) struct ExecProcess {
     visit: Visit,
     failure: Option<(End, String)>,
+    /// See [`crate::protocol::Exec::is_part`].
+    is_part: bool,
     control: Arc<UnixStream>,
 }
 
@@ -35,11 +43,17 @@ impl ProcessTable {
     }
 
     /// Enters a guest's process. Its task may have ended while it was made.
-    pub fn admit_guest(&mut self, visit: Visit, Spawned { pid, failure }: Spawned, control: Arc<UnixStream>) {
+    pub fn admit_guest(
+        &mut self,
+        visit: Visit,
+        Spawned { pid, failure }: Spawned,
+        is_part: bool,
+        control: Arc<UnixStream>,
+    ) {
         if self.core.number(&visit.key).is_none() {
             process_tree::kill(pid);
         }
-        self.guests.insert(pid, ExecProcess { visit, failure, control });
+        self.guests.insert(pid, ExecProcess { visit, failure, is_part, control });
     }
 
     /// Kills the guest of this connection, if it still runs.
@@ -50,14 +64,31 @@ impl ProcessTable {
             .for_each(|(pid, _)| process_tree::kill(*pid));
     }
 
-    /// Kills the guests of a task.
-    pub(super) fn dismiss_guests(&self, key: Key) {
-        self.guests.iter().filter(|(_, guest)| guest.visit.key == key).for_each(|(pid, _)| process_tree::kill(*pid));
+    /// Sends a signal to the guest of this connection, if it still runs.
+    pub fn signal_guest(&self, control: &Arc<UnixStream>, signal: i32) {
+        if let Some((pid, _)) = self.guests.iter().find(|(_, guest)| Arc::ptr_eq(&guest.control, control)) {
+            process::signal(*pid, signal);
+        }
+    }
+
+    /// Kills the guests of a task whose main process has ended. Parts of its job stay until its grace period is over.
+    pub fn dismiss_guests(&self, key: Key) {
+        let has_grace = self.has_grace(&key);
+        self.guests
+            .iter()
+            .filter(|(_, guest)| guest.visit.key == key && !(guest.is_part && has_grace))
+            .for_each(|(pid, _)| process_tree::kill(*pid));
+    }
+
+    /// Whether this child is a guest whose process group outlives it. Open MPI's daemon leaves that group only after its
+    /// parent has exited.
+    pub(super) fn may_leave_daemons(&self, pid: i32) -> bool {
+        self.guests.get(&pid).is_some_and(|guest| guest.is_part)
     }
 
     /// Tells the agent of a reaped child, if that was a guest.
     pub(super) fn guest_reaped(&mut self, pid: i32, Reaped { exit_code, signal, .. }: Reaped) {
-        let Some(ExecProcess { visit, failure, control }) = self.guests.remove(&pid) else { return };
+        let Some(ExecProcess { visit, failure, control, .. }) = self.guests.remove(&pid) else { return };
         let (end, detail) = failure.unwrap_or_else(|| match signal {
             0 => (End::ExitCode, String::new()),
             _ if self.core.number(&visit.key).is_none() => (End::Signal, "the task has ended".into()),
