@@ -3,7 +3,9 @@
 mod ahead;
 mod checkpoints;
 mod ends;
+mod evictions;
 mod limits;
+mod nodes;
 mod stops;
 
 pub(crate) use ahead::{Dying, Room, Successors};
@@ -11,12 +13,13 @@ pub use checkpoints::Checkpointing;
 pub(crate) use ends::clip;
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
 };
 
-use proto::v1::{Cause, Ended, Grant, Instructions, ReportItem, Resources, Started, report_item::Item};
+use proto::v1::{Cause, Ended, Grant, Instructions, ReportItem, Resources, StartNode, Started, report_item::Item};
 
+use evictions::Bound;
 use limits::Limit;
 
 use crate::{
@@ -34,6 +37,8 @@ enum AttemptState {
     Preparing { task: Arc<Task> },
     /// Like `Preparing`, while the attempt waits for the slot of `after`.
     PreparingAhead { task: Arc<Task>, after: Key },
+    /// A node of a multi-node job is staged, and waits for the other nodes; left by the grid's start, a return or a kill.
+    Ready { task: Arc<Task> },
     /// The keeper will start the attempt when `after` has ended; left on that exit, or when another slot is free.
     Ordered { after: Key },
     /// The order was withdrawn. If that came too late, the exit of `after` arrives first and the attempt starts.
@@ -60,6 +65,12 @@ struct Attempt {
     limit: Limit,
     /// The reason why the attempt was told to stop; reported as the cause of its end.
     kill: Option<Cause>,
+    /// The time that an evicted attempt has left.
+    bound: Option<Bound>,
+    /// Whether the attempt is a node of a multi-node job.
+    is_node: bool,
+    /// The grid's order to start the node.
+    start: Option<Box<StartNode>>,
     /// Whether the keeper has an entry for the attempt.
     kept: bool,
     /// The attempt has a directory.
@@ -80,6 +91,8 @@ pub(crate) struct Attempts {
     tiny_job: Option<u64>,
     /// Ends that are held back until the proof of their long logs is computed.
     unproven: BTreeMap<Key, Ended>,
+    /// The times at which the bounds of evicted attempts are checked.
+    bounds: BTreeSet<(u64, Key)>,
 }
 
 impl Attempts {
@@ -89,10 +102,6 @@ impl Attempts {
 
     pub(crate) fn contains(&self, key: &Key) -> bool {
         self.all.contains_key(key)
-    }
-
-    pub(crate) fn killed(&self, key: &Key) -> bool {
-        self.all.get(key).is_some_and(|attempt| attempt.kill.is_some())
     }
 
     /// Empties the wait queues; returns the attempts with no process ordered, or one ordered only for later.
@@ -105,6 +114,7 @@ impl Attempts {
                 AttemptState::Waiting { .. }
                     | AttemptState::Preparing { .. }
                     | AttemptState::PreparingAhead { .. }
+                    | AttemptState::Ready { .. }
                     | AttemptState::Ordered { .. }
             )
         };
@@ -137,7 +147,10 @@ impl Attempts {
             outputs: process.outputs,
             checkpoint: process.checkpoint,
             limit: Limit::default(),
-            kill: None,
+            kill: process.is_lost().then_some(Cause::WorkerLost),
+            bound: None,
+            is_node: process.is_node,
+            start: None,
             kept: true,
             directory: true,
         };
@@ -152,7 +165,8 @@ impl Attempts {
     pub(crate) fn timer_ms(&self) -> Option<u64> {
         let ahead = self.ahead.front().map(|(at_ms, _)| *at_ms);
         let young = self.young.front().map(|(at_ms, _)| *at_ms);
-        ahead.into_iter().chain(young).min()
+        let bound = self.bounds.first().map(|(at_ms, _)| *at_ms);
+        ahead.into_iter().chain(young).chain(bound).min()
     }
 
     /// Whether there is more to start as soon as there is room.
@@ -166,6 +180,7 @@ impl Attempts {
             AttemptState::Waiting { .. } | AttemptState::PreparingAhead { .. } => true,
             AttemptState::Ordered { .. } => attempt.kill.is_none(),
             AttemptState::Preparing { .. }
+            | AttemptState::Ready { .. }
             | AttemptState::Withdrawn { .. }
             | AttemptState::Spawning
             | AttemptState::Running { .. }
@@ -183,6 +198,7 @@ impl AttemptState {
             Self::Waiting { .. }
             | Self::Preparing { .. }
             | Self::PreparingAhead { .. }
+            | Self::Ready { .. }
             | Self::StagingOut { .. }
             | Self::Saving { .. }
             | Self::Reported => false,
@@ -207,6 +223,9 @@ impl Core {
         for kill in instructions.kills {
             self.kill(kill);
         }
+        for start in instructions.starts {
+            self.start_node(start);
+        }
         for publish in instructions.publications {
             self.publish(publish);
         }
@@ -228,14 +247,19 @@ impl Core {
         let resources = asked.unwrap_or(Resources { cpu_milli: 1000, ..Default::default() });
         let outputs = spec.is_some_and(|spec| !spec.outputs.is_empty());
         let limit = Limit::granted(job.time_limit_ms);
+        let is_node = spec.is_some_and(|spec| spec.nodes > 0);
         let task = Arc::new(Task { key, index: grant.task_index, row: grant.row, resources, job: Arc::clone(job) });
         let attempt = Attempt {
             resources,
             outputs,
-            checkpoint: spec.and_then(Checkpointing::of),
+            // Only node 0 saves the checkpoint of a multi-node job.
+            checkpoint: spec.filter(|_| !is_node || key.ordinal == 0).and_then(Checkpointing::of),
             limit,
             stage: AttemptState::Waiting { task },
             kill: None,
+            bound: None,
+            is_node,
+            start: None,
             kept: false,
             directory: false,
         };
@@ -306,24 +330,26 @@ impl Core {
         if self.follows_leaver(&key) {
             return self.give_back(key);
         }
-        let Some(attempt) = self.attempts.all.get_mut(&key) else { return };
+        let Some(attempt) = self.attempts.all.get(&key) else { return };
         let (task, after) = match &attempt.stage {
             AttemptState::Preparing { task } => (Arc::clone(task), None),
             AttemptState::PreparingAhead { task, after } => (Arc::clone(task), Some(*after)),
             _ => return,
         };
-        match (result, &self.session) {
-            (Ok(()), Some(session)) => {
-                let session = session.id;
-                attempt.stage = after.map_or(AttemptState::Spawning, |after| AttemptState::Ordered { after });
-                attempt.kept = true;
-                let time_limit_ms = attempt.limit.milliseconds;
-                self.effects.push(Effect::Spawn { task, session, time_limit_ms, after });
-            }
-            // Without a session there is no attempt: `lose_session` took them all.
-            (Ok(()), None) => {}
-            (Err(failure), _) => self.end_with(key, failure),
+        match result {
+            Ok(()) => self.spawn(task, after),
+            Err(failure) => self.end_with(key, failure),
         }
+    }
+
+    /// Orders the process of a prepared attempt.
+    fn spawn(&mut self, task: Arc<Task>, after: Option<Key>) {
+        // Without a session there is no attempt: `lose_session` took them all.
+        let (Some(attempt), Some(session)) = (self.attempts.all.get_mut(&task.key), &self.session) else { return };
+        attempt.stage = after.map_or(AttemptState::Spawning, |after| AttemptState::Ordered { after });
+        attempt.kept = true;
+        let time_limit_ms = attempt.limit.milliseconds;
+        self.effects.push(Effect::Spawn { task, session: session.id, time_limit_ms, after });
     }
 
     pub(crate) fn started(&mut self, key: Key, start_time_ms: i64) {

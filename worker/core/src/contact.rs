@@ -97,9 +97,7 @@ impl Core {
                     self.effects.push(Effect::Withdraw { key });
                 }
                 self.repeat_time_limit(key);
-                if self.attempts.killed(&key) {
-                    self.effects.push(Effect::Stop { key, immediately: false });
-                }
+                self.repeat_stop(key);
             }
         }
     }

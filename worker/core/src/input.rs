@@ -1,7 +1,7 @@
 //! The inputs of the core.
 
 use bytes::Bytes;
-use proto::v1::{Capacity, CoordinatorMessage, Machine, Manifest, Resources};
+use proto::v1::{Capacity, CoordinatorMessage, Machine, Manifest, NodeReady, Resources};
 
 use crate::{Checkpointing, Key};
 
@@ -81,6 +81,13 @@ pub enum Input {
         key: Key,
         /// `Err`: the attempt ends with this failure.
         result: Result<(), Failure>,
+    },
+    /// `Effect::Prepare` has succeeded for a node of a multi-node job; this takes the place of `Prepared`.
+    NodeReady {
+        /// The attempt.
+        key: Key,
+        /// The node's address, and on node 0 a free port.
+        ready: NodeReady,
     },
     /// `Effect::Prepare` has failed in the build of an environment, whose output is the attempt's log.
     BuildFailed {
@@ -177,6 +184,10 @@ pub struct Adopted {
     pub outputs: bool,
     /// The checkpoint settings, if the job has any.
     pub checkpoint: Option<Checkpointing>,
+    /// Whether the attempt is a node of a multi-node job.
+    pub is_node: bool,
+    /// Whether a command that the job had started on this node ended with the previous agent.
+    pub lost_command: bool,
     /// Milliseconds since the Unix epoch; 0 when it isn't known.
     pub start_time_ms: i64,
     /// The predecessor whose end the process waits for, if any.

@@ -135,6 +135,7 @@ impl Core {
             }
             Input::Received { stream, message } => self.received(stream, message),
             Input::Prepared { key, result } => self.prepared(key, result),
+            Input::NodeReady { key, ready } => self.node_ready(key, ready),
             Input::BuildFailed { key, failure, logs } => self.build_failed(key, failure, logs),
             Input::Reused { key, manifest } => self.reused(key, manifest),
             Input::Cached { inputs, cache_mib } => self.inputs_cached(inputs, cache_mib),
@@ -155,6 +156,7 @@ impl Core {
         self.now_ms = self.now_ms.max(now_ms);
         self.fence_if_due();
         self.tend_reclaim();
+        self.enforce_bounds();
         self.return_overdue();
         self.return_from_full_disk();
         if self.keeper.here() {

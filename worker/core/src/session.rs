@@ -262,8 +262,8 @@ impl Core {
             let Some(key) = item.attempt.map(Key::from) else { continue };
             let fenced = verdicts.get(&number) == Some(&Outcome::Fenced);
             match item.item {
-                Some(Item::Started(_)) if fenced => self.abandon(key),
-                Some(Item::Started(_)) | None => {}
+                Some(Item::Started(_) | Item::Ready(_)) if fenced => self.abandon(key),
+                Some(Item::Started(_) | Item::Ready(_)) | None => {}
                 Some(Item::Ended(ended)) if !fenced => {
                     self.delete_checkpoints_after(key, &ended);
                     self.let_go(key, true);

@@ -13,6 +13,7 @@
 //! | `started 1.0.1` | a process has started |
 //! | `exited 1.0.1 signal:9` | a process has ended (see `exit`); `long-log`: its logs need a proof |
 //! | `prepared 1.0.1` | the inputs are staged; or `fails`, perhaps `retryable` |
+//! | `ready 300.0.1` | the inputs of a node are staged |
 //! | `staged-out 100.0.1` | the outputs are uploaded; or `fails` |
 //! | `saved 8.0.1` | the checkpoint is stored; or `fails` |
 //! | `proven 1.0.1` | the proof of the logs is ready |
@@ -27,7 +28,8 @@
 //! | `name-taken wait=3000` | another machine has the worker's name |
 //! | `ack 19` | the reports up to this number are applied; also `gap`, `fenced=18` |
 //! | `grant index=4 1.0.1 1.1.1` | the grid grants attempts; also `ahead`, `cpus=2`, `without-specs` |
-//! | `kill index=5 1.0.1` | the grid cancels attempts, or ends them for their `time-limit` |
+//! | `kill index=5 1.0.1` | the grid cancels attempts, or names another cause (see `cause`); also `max-grace=500` |
+//! | `start index=6 300.0.1` | all nodes of the job are ready |
 //! | `time-limit index=15 job=1 limit=4000` | the time limit of a job has changed |
 //! | `publish index=40 100.0.1` | the grid asks for outputs to be published |
 //! | `read 1.0.1` | the grid asks for a log |
@@ -38,8 +40,8 @@ use std::{collections::BTreeMap, fmt::Write, fs, path::Path};
 
 use proto::v1::{
     Acknowledged, Capacity, Cause, CoordinatorMessage, Grant, GrantedJob, Instructions, JobSpec, Kill, Machine,
-    Manifest, Publish, ReadLog, Renewed, Resources, SessionEnded, SessionOpened, TimeLimit, WorkerMessage,
-    acknowledged, coordinator_message::Message, report_item::Item, worker_message,
+    Manifest, NodeReady, Publish, ReadLog, Renewed, Resources, SessionEnded, SessionOpened, StartNode, TimeLimit,
+    WorkerMessage, acknowledged, coordinator_message::Message, report_item::Item, worker_message,
 };
 use worker_core::{
     Adopted, Checkpointing, Core, Effect, End, Exit, Failure, Input, KeptSession, Key, PublishFailure, Settings,
@@ -138,6 +140,7 @@ impl Player {
                 key: keys[0],
                 result: if has("fails") { Err(failure(Cause::StageIn)) } else { Ok(()) },
             },
+            "ready" => Input::NodeReady { key: keys[0], ready: NodeReady::default() },
             "started" => Input::Started { key: keys[0], start_time_ms: 7 },
             "exited" => Input::Exited { key: keys[0], exit: Exit { unproven: has("long-log"), ..exit(words[2]) } },
             "proven" => Input::LogsProven { key: keys[0], log_proof: "proof".into() },
@@ -200,9 +203,14 @@ impl Player {
                 instruct(Instructions { jobs, grants: keys.iter().map(grant).collect(), ..indexed })
             }
             "kill" => {
-                let cause = if has("time-limit") { Cause::TimeLimit } else { Cause::Cancelled };
-                let kills = keys.iter().map(|key| Kill { attempt: Some((*key).into()), cause: cause.into() }).collect();
+                let cause = words.iter().find_map(|word| cause(word)).unwrap_or(Cause::Cancelled).into();
+                let max_grace_ms = named.contains_key("max-grace").then(|| number("max-grace"));
+                let kills = keys.iter().map(|key| Kill { attempt: Some((*key).into()), cause, max_grace_ms }).collect();
                 instruct(Instructions { kills, ..indexed })
+            }
+            "start" => {
+                let start = |key: &Key| StartNode { attempt: Some((*key).into()), ..StartNode::default() };
+                instruct(Instructions { starts: keys.iter().map(start).collect(), ..indexed })
             }
             "time-limit" => {
                 let time_limits = vec![TimeLimit { job_id: number("job"), time_limit_ms: number("limit") }];
@@ -297,6 +305,7 @@ fn say_message(message: WorkerMessage) -> String {
                 let key = Key::from(item.attempt.unwrap());
                 match item.item.unwrap() {
                     Item::Started(_) => write!(said, " started {key};"),
+                    Item::Ready(_) => write!(said, " ready {key};"),
                     Item::Returned(_) => write!(said, " returned {key};"),
                     Item::Ended(ended) => {
                         write!(said, " ended {key} {:?} {}", ended.cause(), ended.exit_code).unwrap();
@@ -331,13 +340,25 @@ fn key(word: &str) -> Option<Key> {
     parts.next().is_none().then_some(key)
 }
 
-/// Jobs from 100 on have outputs, those from 200 to 299 a limit of 5 s; jobs from 10 to 99 need two cpus, others one.
+fn cause(word: &str) -> Option<Cause> {
+    match word {
+        "time-limit" => Some(Cause::TimeLimit),
+        "preempted" => Some(Cause::Preempted),
+        "gang" => Some(Cause::Gang),
+        "finished" => Some(Cause::ExitCode),
+        _ => None,
+    }
+}
+
+/// Jobs from 100 on have outputs, those from 200 to 299 a limit of 5 s, and those from 300 on three nodes.
+/// Jobs from 10 to 99 need two cpus, others one.
 fn job(id: u64) -> GrantedJob {
     let output = proto::v1::Output { glob: "*".into(), prefix: "s3://b/".into(), optional: false, stream: false };
     let spec = JobSpec {
         outputs: if id >= 100 { vec![output] } else { Vec::new() },
         checkpoint: has_checkpoint(id).then(Default::default),
         requeue_exit: 85,
+        nodes: if id >= 300 { 3 } else { 0 },
         ..Default::default()
     };
     let time_limit_ms = if (200..300).contains(&id) { 5000 } else { 0 };
@@ -364,13 +385,16 @@ fn resources(job: u64) -> Resources {
     }
 }
 
-/// The state `after:1.0.1` means a process that waits for attempt 1.0.1.
+/// The state `after:1.0.1` means a process that waits for attempt 1.0.1, and `entered` a node that ran a command of
+/// another node.
 fn adopted(key: Key, state: Option<&str>) -> Adopted {
     let after = state.and_then(|state| self::key(state.strip_prefix("after:")?));
-    let exit = state.filter(|_| after.is_none()).map(exit);
+    let (is_node, lost_command) = (key.job >= 300, state == Some("entered"));
+    let exit = state.filter(|_| after.is_none() && !lost_command).map(exit);
     let start_time_ms = if after.is_none() { 7 } else { 0 };
     let checkpoint = job(key.job).spec.as_ref().and_then(Checkpointing::of);
-    Adopted { key, resources: resources(key.job), outputs: key.job >= 100, checkpoint, start_time_ms, after, exit }
+    let (resources, outputs) = (resources(key.job), key.job >= 100);
+    Adopted { key, resources, outputs, checkpoint, is_node, lost_command, start_time_ms, after, exit }
 }
 
 /// `0`, `3`, `signal:9`, `stopped:15`, `time-limit`, `memory`, `not-found`, `not-executable`, `not-started`; `0/7`: 7 bytes

@@ -7,10 +7,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use proto::v1::{Resources, Returned, report_item::Item};
+use proto::v1::{Cause, Resources, Returned, report_item::Item};
 
 use super::{Attempt, AttemptState, Attempts};
-use crate::{Core, Effect, Key, Task};
+use crate::{Core, Effect, Failure, Key, Task};
 
 /// An attempt's share of the machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,6 +52,7 @@ impl AttemptState {
                 Room::Awaited(*after)
             }
             Self::Preparing { .. }
+            | Self::Ready { .. }
             | Self::Spawning
             | Self::Running { .. }
             | Self::StagingOut { .. }
@@ -66,6 +67,7 @@ impl Attempt {
         matches!(self.stage, AttemptState::Ordered { .. } | AttemptState::Spawning | AttemptState::Running { .. })
             && self.kill.is_none()
             && !self.outputs
+            && !self.is_node
             && self.checkpoint.is_none()
             && self.resources == *resources
     }
@@ -74,6 +76,7 @@ impl Attempt {
     fn is_plain(&self, task: &Task) -> bool {
         // A time limit puts a deadline into the task's environment, which needs the start time.
         self.limit.milliseconds == 0
+            && !self.is_node
             // An order names the task's GPUs, which must be free by then.
             && self.resources.gpus == 0
             && task.job.spec.as_ref().is_none_or(|spec| {
@@ -233,7 +236,7 @@ impl Core {
     pub(crate) fn give_back(&mut self, key: Key) {
         let Some(attempt) = self.attempts.all.get_mut(&key) else { return };
         match &attempt.stage {
-            AttemptState::Waiting { .. } => {}
+            AttemptState::Waiting { .. } | AttemptState::Ready { .. } => {}
             AttemptState::Preparing { .. } | AttemptState::PreparingAhead { .. } => {
                 self.effects.push(Effect::BreakOff { key })
             }
@@ -248,6 +251,10 @@ impl Core {
             | AttemptState::StagingOut { .. }
             | AttemptState::Saving { .. }
             | AttemptState::Reported => return,
+        }
+        if attempt.is_node && self.reclaim.is_some() {
+            // The other nodes are stopped because of this one, and the job's owner should learn why.
+            return self.end_with(key, Failure { cause: Cause::SpotReclaimed, detail: String::new(), retryable: true });
         }
         self.report(key, Item::Returned(Returned {}));
     }

@@ -51,18 +51,24 @@ impl Core {
         self.report_exit(key, exit, kill);
     }
 
-    /// Gives up the last save of an attempt, because its machine goes.
-    pub(super) fn break_off_saving(&mut self, key: Key) {
+    /// Gives up the last save of an attempt, because its machine is reclaimed or its eviction allows no more time.
+    pub(super) fn break_off_saving(&mut self, key: Key, cause: Cause) {
         self.effects.push(Effect::BreakOff { key });
-        let detail = "the last checkpoint was not saved before the Spot interruption".to_owned();
-        self.checkpoint_saved(key, Err(Failure { cause: Cause::SpotReclaimed, detail, retryable: true }));
+        let limit = match cause {
+            Cause::SpotReclaimed => "before the Spot interruption",
+            _ => "within the queue's `--max-grace`",
+        };
+        let detail = format!("the last checkpoint was not saved {limit}");
+        self.checkpoint_saved(key, Err(Failure { cause, detail, retryable: true }));
     }
 
-    /// Takes note of an end that the grid has accepted. A task with outputs has succeeded only when they are published.
+    /// Takes note of an end that the grid has accepted. A task with outputs has succeeded only when they are published,
+    /// and a node only when all nodes have.
     pub(crate) fn delete_checkpoints_after(&mut self, key: Key, ended: &Ended) {
         let publishes = ended.manifest.as_ref().is_some_and(|manifest| manifest.entry_count > 0);
         let succeeded = ended.cause() == Cause::ExitCode && ended.exit_code == 0 && !publishes;
-        if succeeded && self.attempts.all.get(&key).is_some_and(|attempt| attempt.checkpoint.is_some()) {
+        let attempt = self.attempts.all.get(&key);
+        if succeeded && attempt.is_some_and(|attempt| attempt.checkpoint.is_some() && !attempt.is_node) {
             self.effects.push(Effect::DeleteCheckpoints { key });
         }
     }

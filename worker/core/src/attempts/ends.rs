@@ -3,14 +3,19 @@
 use bytes::Bytes;
 use proto::v1::{Cause, Ended, Manifest, ReportItem, Returned, report_item::Item};
 
-use super::{AttemptState, Dying, checkpoints::ended_in_order, stops::may_be_retried};
+use super::{
+    AttemptState, Dying,
+    checkpoints::ended_in_order,
+    nodes::LOST_COMMAND,
+    stops::{may_be_retried, yields_to_own_end},
+};
 use crate::{
     Core, Effect, End, Exit, Failure, Key,
     timing::{DETAIL_BYTES, TINY_MS},
 };
 
 impl Core {
-    pub(crate) fn exited(&mut self, key: Key, exit: Exit) {
+    pub(crate) fn exited(&mut self, key: Key, mut exit: Exit) {
         if let Some(Dying { room, resources }) = self.dying.remove(&key) {
             self.leave_room(key, room, &resources);
             self.forget.push(key);
@@ -35,19 +40,32 @@ impl Core {
         }
         let kill = match attempt.kill {
             // The process ended by itself before the stop reached it.
-            Some(Cause::SpotReclaimed) if exit.end != End::Stopped => None,
+            Some(cause) if yields_to_own_end(cause) && exit.end != End::Stopped => None,
+            // Node 0 has succeeded, and this node only kept its sandbox open.
+            Some(Cause::ExitCode) => {
+                exit = Exit { end: End::ExitCode, exit_code: 0, signal: 0, ..exit };
+                None
+            }
+            Some(Cause::WorkerLost) if attempt.is_node => {
+                LOST_COMMAND.clone_into(&mut exit.detail);
+                attempt.kill
+            }
             // A previous agent ordered the stop.
             None if exit.end == End::Stopped && self.reclaim.is_some() => Some(Cause::SpotReclaimed),
             kill => kill,
         };
         let success = kill.is_none() && exit.end == End::ExitCode && exit.exit_code == 0 && exit.lost_bytes == 0;
         self.attempts.tiny_job = (success && exit.run_ms <= TINY_MS).then_some(key.job);
-        if success && attempt.outputs {
+        if success && attempt.outputs && attempt.kill != Some(Cause::Gang) {
             attempt.stage = AttemptState::StagingOut { exit };
             self.effects.push(Effect::StageOut { key });
         } else if !success && attempt.checkpoint.is_some() && ended_in_order(&exit) && self.disks.full().is_empty() {
             attempt.stage = AttemptState::Saving { exit, kill };
             self.effects.push(Effect::SaveCheckpoint { key });
+            self.renew_bound(key);
+        } else if success && attempt.outputs {
+            // Another node has failed, so nothing will be published.
+            self.report_exit(key, exit, Some(Cause::Gang));
         } else {
             self.report_exit(key, exit, kill);
         }
@@ -130,8 +148,8 @@ impl Core {
     pub(crate) fn process_lost(&mut self, key: Key) {
         let Some(attempt) = self.attempts.all.get_mut(&key) else { return };
         attempt.kept = false;
-        let cause = attempt.kill.unwrap_or(Cause::WorkerLost);
-        let retryable = attempt.kill.is_none_or(may_be_retried);
+        let cause = attempt.kill.filter(|cause| !matches!(cause, Cause::ExitCode | Cause::Gang));
+        let (cause, retryable) = (cause.unwrap_or(Cause::WorkerLost), cause.is_none_or(may_be_retried));
         self.end_with(key, Failure { cause, detail: "the worker's keeper died".to_owned(), retryable });
     }
 
@@ -195,7 +213,7 @@ impl Core {
         let room = attempt.stage.room();
         match attempt.stage {
             AttemptState::Waiting { .. } => {}
-            AttemptState::Preparing { .. } | AttemptState::PreparingAhead { .. } => {
+            AttemptState::Preparing { .. } | AttemptState::PreparingAhead { .. } | AttemptState::Ready { .. } => {
                 self.effects.push(Effect::BreakOff { key });
                 self.leave_room(key, room, &attempt.resources);
                 self.effects.push(Effect::Discard { key, logs: false });

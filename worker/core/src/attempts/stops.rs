@@ -8,7 +8,8 @@ use crate::{Core, Effect, Failure, Key};
 impl Core {
     /// Whether the grid has stopped the attempt for good. Its last checkpoint is saved, but nobody should wait for S3 then.
     pub fn is_cancelled(&self, key: &Key) -> bool {
-        self.attempts.all.get(key).and_then(|attempt| attempt.kill).is_some_and(|cause| !may_be_retried(cause))
+        let kill = self.attempts.all.get(key).and_then(|attempt| attempt.kill);
+        kill.is_some_and(|cause| cause != Cause::ExitCode && !may_be_retried(cause))
     }
 
     pub(super) fn kill(&mut self, kill: Kill) {
@@ -20,7 +21,7 @@ impl Core {
         if self.ended.contains(&key) || self.dying.contains_key(&key) {
             return;
         }
-        let failure = || Failure { cause, detail: String::new(), retryable: false };
+        let failure = || Failure { cause, detail: String::new(), retryable: may_be_retried(cause) };
         let Some(attempt) = self.attempts.all.get_mut(&key) else {
             // The grant never arrived, or was lost with the previous agent. The grid still needs an end.
             let attempt = Attempt {
@@ -30,6 +31,9 @@ impl Core {
                 checkpoint: None,
                 limit: Limit::default(),
                 kill: Some(cause),
+                bound: None,
+                is_node: false,
+                start: None,
                 kept: false,
                 directory: false,
             };
@@ -37,9 +41,14 @@ impl Core {
             self.push_end(key, unstarted(failure(), self.wall_ms));
             return;
         };
-        let first = attempt.kill.replace(cause).is_none();
+        let first = attempt.kill.is_none();
+        let is_mild = yields_to_own_end(cause);
+        // A mild cause hides no other, but another node's failure does undo node 0's success.
+        if first || !is_mild || attempt.kill == Some(Cause::ExitCode) {
+            attempt.kill = Some(cause);
+        }
         match &mut attempt.stage {
-            AttemptState::Waiting { .. } => self.end_with(key, failure()),
+            AttemptState::Waiting { .. } | AttemptState::Ready { .. } => self.end_with(key, failure()),
             AttemptState::Preparing { .. } | AttemptState::PreparingAhead { .. } => {
                 self.effects.push(Effect::BreakOff { key });
                 self.end_with(key, failure());
@@ -48,20 +57,32 @@ impl Core {
             | AttemptState::Withdrawn { .. }
             | AttemptState::Spawning
             | AttemptState::Running { .. } => {
-                if first {
-                    self.effects.push(Effect::Stop { key, immediately: false });
+                if first && kill.max_grace_ms != Some(0) {
+                    self.effects.push(Effect::Stop { key, immediately: cause == Cause::ExitCode });
                 }
             }
+            // The process has succeeded, and its work would be lost.
+            AttemptState::StagingOut { .. } if is_mild && cause != Cause::Gang => {}
             AttemptState::StagingOut { exit } => {
                 let exit = std::mem::take(exit);
                 self.effects.push(Effect::BreakOff { key });
                 self.report_exit(key, exit, Some(cause));
             }
             // The save goes on: a `retry` begins from it.
-            AttemptState::Saving { kill, .. } => *kill = Some(cause),
-            // The end was reported before the kill arrived.
-            AttemptState::Reported => {}
+            AttemptState::Saving { kill, .. } if !is_mild => *kill = Some(cause),
+            // The process had ended before the kill arrived.
+            AttemptState::Saving { .. } | AttemptState::Reported => {}
         }
+        if let Some(max_grace_ms) = kill.max_grace_ms {
+            self.set_bound(key, max_grace_ms);
+        }
+    }
+
+    /// Repeats the order to stop an attempt, which may have been lost with the previous connection to the keeper.
+    pub(crate) fn repeat_stop(&mut self, key: Key) {
+        let Some(Attempt { kill: Some(cause), bound, .. }) = self.attempts.all.get(&key) else { return };
+        let immediately = *cause == Cause::ExitCode || bound.is_some_and(|bound| bound.is_over(self.now_ms));
+        self.effects.push(Effect::Stop { key, immediately });
     }
 
     /// Asks running attempts to stop for a Spot reclaim. Attempts already stopping keep their cause and grace period.
@@ -90,10 +111,11 @@ impl Core {
                     self.effects.push(Effect::BreakOff { key });
                     self.report_exit(key, exit, Some(Cause::SpotReclaimed));
                 }
-                AttemptState::Saving { .. } => self.break_off_saving(key),
+                AttemptState::Saving { .. } => self.break_off_saving(key, Cause::SpotReclaimed),
                 AttemptState::Waiting { .. }
                 | AttemptState::Preparing { .. }
                 | AttemptState::PreparingAhead { .. }
+                | AttemptState::Ready { .. }
                 | AttemptState::Reported => {}
             }
         }
@@ -102,5 +124,10 @@ impl Core {
 
 /// Whether a task that was told to stop for this may run elsewhere.
 pub(super) fn may_be_retried(kill: Cause) -> bool {
-    kill == Cause::SpotReclaimed
+    matches!(kill, Cause::SpotReclaimed | Cause::Preempted | Cause::Gang | Cause::WorkerLost)
+}
+
+/// Whether a process that ends by itself before such a stop reaches it is reported with its own end.
+pub(super) fn yields_to_own_end(kill: Cause) -> bool {
+    matches!(kill, Cause::SpotReclaimed | Cause::Preempted | Cause::Gang | Cause::ExitCode)
 }

@@ -1,0 +1,53 @@
+//! The bound on an eviction: another job waits for the room, so the grace period and the last save are each cut short.
+//!
+//! A restarted agent gets the kill again, and counts from then.
+
+use proto::v1::Cause;
+
+use super::AttemptState;
+use crate::{Core, Effect, Key};
+
+/// The time that an evicted attempt has for its current step.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Bound {
+    length_ms: u64,
+    due_ms: u64,
+}
+
+impl Bound {
+    pub(super) fn is_over(self, now_ms: u64) -> bool {
+        self.due_ms <= now_ms
+    }
+}
+
+impl Core {
+    /// Bounds what is left of an attempt. A repeat gives it no more time.
+    pub(super) fn set_bound(&mut self, key: Key, length_ms: u64) {
+        let Some(attempt) = self.attempts.all.get_mut(&key) else { return };
+        let is_stopping = attempt.stage.has_process() || matches!(attempt.stage, AttemptState::Saving { .. });
+        if is_stopping && attempt.bound.is_none() {
+            attempt.bound = Some(Bound { length_ms, due_ms: u64::MAX });
+            self.renew_bound(key);
+        }
+    }
+
+    /// Starts the time of an attempt's next step, if it has a bound.
+    pub(super) fn renew_bound(&mut self, key: Key) {
+        let Some(bound) = self.attempts.all.get_mut(&key).and_then(|attempt| attempt.bound.as_mut()) else { return };
+        self.attempts.bounds.remove(&(bound.due_ms, key));
+        bound.due_ms = self.now_ms.saturating_add(bound.length_ms);
+        self.attempts.bounds.insert((bound.due_ms, key));
+    }
+
+    /// Kills the processes, and gives up the saves, whose time is over.
+    pub(crate) fn enforce_bounds(&mut self) {
+        while let Some((_, key)) = self.attempts.bounds.first().copied().filter(|(at_ms, _)| *at_ms <= self.now_ms) {
+            self.attempts.bounds.pop_first();
+            match self.attempts.all.get(&key).map(|attempt| &attempt.stage) {
+                Some(AttemptState::Saving { .. }) => self.break_off_saving(key, Cause::Preempted),
+                Some(stage) if stage.has_process() => self.effects.push(Effect::Stop { key, immediately: true }),
+                _ => {}
+            }
+        }
+    }
+}
