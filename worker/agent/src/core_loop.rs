@@ -6,6 +6,7 @@ mod contact;
 mod copies;
 mod input;
 mod logs;
+mod nodes;
 mod streaming;
 mod work;
 
@@ -47,6 +48,7 @@ use crate::{
     keeper::{self, Keeper},
     logs::{cloudwatch::TaskLogs, spools::Spools},
     machine::{self, disks::Disks, spot},
+    node::Programs,
     session::{blobs::Blobs, connection::Coordinators, session_record::Grounds, stream::Stream},
     stage::{
         self, Stage,
@@ -114,6 +116,8 @@ struct Agent {
     sandbox: Option<protocol::Sandbox>,
     images: Arc<Images>,
     environments: Arc<Environments>,
+    /// `None`: the worker runs no nodes of multi-node jobs.
+    programs: Option<Programs>,
     builds: builds::Builds,
     /// Whether the keeper supports images; earlier releases don't.
     keeper_knows_images: bool,
@@ -166,6 +170,7 @@ pub async fn run(
     let (environments, mut build_steps) =
         Environments::open(&mut config, sandbox.clone()).context("can't open the store of Python environments")?;
     let images = Images::open(&mut config, sandbox.as_ref()).context("can't open the image store")?;
+    let programs = Programs::open(&mut config);
     users.iter_mut().for_each(|users| users.survey(sandbox.as_ref().map(|sandbox| sandbox.writable.as_slice())));
     let jitter = u64::from_le_bytes(*blake3::hash(config.name.as_bytes()).as_bytes().first_chunk().unwrap_or(&[0; 8]));
     let (events, mut incoming) = mpsc::unbounded_channel();
@@ -218,6 +223,7 @@ pub async fn run(
         sandbox,
         images: Arc::new(images),
         environments: Arc::new(environments),
+        programs,
         builds: HashMap::new(),
         keeper_knows_images: false,
         keeper_knows_mounts: false,
@@ -329,11 +335,13 @@ impl Agent {
                 if result.is_err() {
                     self.look_at_disks();
                 }
-                let input = match self.keep_ready(key, result) {
-                    Err(failure) if self.has_build_output(key) => {
+                let node = result.as_ref().ok().and_then(|ready| ready.place.as_deref()).map(nodes::ready);
+                let input = match (self.keep_ready(key, result), node) {
+                    (Ok(()), Some(ready)) => Input::NodeReady { key, ready },
+                    (Err(failure), _) if self.has_build_output(key) => {
                         Input::BuildFailed { key, failure, logs: self.measured(key, Exit::default(), None) }
                     }
-                    result => Input::Prepared { key, result },
+                    (result, _) => Input::Prepared { key, result },
                 };
                 self.step(input);
             }
@@ -450,11 +458,7 @@ impl Agent {
                 }
             }
             Effect::Feed { input } => self.feed(input),
-            Effect::Exec { order } => {
-                if let Some(open) = &self.stream {
-                    self.staging.spawn(self.execs.step(order, open.sender()));
-                }
-            }
+            Effect::Exec { order } => self.exec(order),
             Effect::SessionOpened { stream, session, cluster_id, grid_prefix, limits_folders, worker } => {
                 tracing::info!(session, cluster_id, worker, "session opened");
                 self.waits = None;

@@ -12,6 +12,7 @@ mod isolation;
 mod keeper;
 mod logs;
 mod machine;
+mod node;
 mod outage;
 mod parameters;
 mod program;

@@ -1,4 +1,4 @@
-//! Commands beside running tasks (`docs/guide/debugging.md`): whose they are, how many there may be, and for how long.
+//! Commands beside running tasks, from `task exec` or from other nodes of their job: whose they are, how many there may be, and for how long.
 //!
 //! A start only records the command; the next step runs it. A caller repeats a start whose answer was lost, perhaps to
 //! another agent or attempt, and no command has run by then.
@@ -21,14 +21,23 @@ use proto::v1::{
     ExecAnswer, ExecOrder, ExecStart, ExecTaskResponse, WorkerMessage, exec_answer, exec_task_request::Step,
     worker_message::Message,
 };
-use tokio::{sync::mpsc, time::timeout};
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
 use worker_core::Key;
 
 use self::process::Process;
+use crate::node;
 
 /// The most commands at a time on this worker, and those of one caller.
 const COMMANDS: usize = 64;
 const COMMANDS_OF_CALLER: usize = 16;
+/// The same for commands from nodes, which are counted apart: those on this worker, and those in one node.
+const NODE_COMMANDS: usize = 256;
+const COMMANDS_IN_NODE: usize = 64;
+/// The pause before a node is told to repeat a start that came before its target's own.
+const EARLY: Duration = Duration::from_millis(200);
 /// Closed commands that are remembered, so that a late repeat of a start runs nothing.
 const CLOSED: usize = 1_024;
 /// A command whose caller is silent for so long is killed.
@@ -50,6 +59,7 @@ pub struct Execs {
 
 struct Command {
     key: Key,
+    from_node: bool,
     started: Started,
     heard: Instant,
 }
@@ -79,15 +89,12 @@ impl Execs {
             _ => self.find(&name, key).map(Some),
         };
         async move {
-            let pending = ExecTaskResponse { pending: true, ..ExecTaskResponse::default() };
             let done = timeout(HOLD, async { carry_out(found?, request.step).await }).await;
-            let result = match done.unwrap_or(Ok(pending)) {
+            let result = match done.unwrap_or_else(|_| Ok(pending())) {
                 Ok(response) => exec_answer::Result::Response(ExecTaskResponse { attempt: key.attempt, ..response }),
                 Err(error) => exec_answer::Result::Refusal(error.to_string()),
             };
-            let answer = ExecAnswer { call: order.call, result: Some(result) };
-            // If the stream has broken, the caller repeats the step.
-            let _ = answers.send(WorkerMessage { message: Some(Message::Exec(answer)) });
+            answer(&answers, order.call, result);
         }
     }
 
@@ -101,17 +108,36 @@ impl Execs {
     }
 
     fn start(&mut self, name: Name, key: Key, start: ExecStart) -> io::Result<Started> {
-        let own = self.commands.keys().filter(|(caller, _)| *caller == name.0).count();
-        if own >= COMMANDS_OF_CALLER || self.commands.len() >= COMMANDS {
-            return Err(io::Error::other(format!(
-                "a worker runs at most {COMMANDS} `exec` commands, and {COMMANDS_OF_CALLER} per caller; end one first"
-            )));
+        let from_node = start.from_node;
+        self.check_room(&name.0, key, from_node)?;
+        if from_node {
+            node::set_entered(&self.directory(key), true);
+        } else {
+            tracing::info!(attempt = %key, caller = name.0, id = name.1, "starting an `exec` command in a task");
         }
-        tracing::info!(attempt = %key, caller = name.0, id = name.1, "starting an `exec` command in a task");
         let started = Process::start(self.state_dir.clone(), key, start);
         let started = started.map(|result| result.map(Arc::new).map_err(Arc::new)).boxed().shared();
-        self.commands.insert(name, Command { key, started: started.clone(), heard: Instant::now() });
+        self.commands.insert(name, Command { key, from_node, started: started.clone(), heard: Instant::now() });
         Ok(started)
+    }
+
+    fn check_room(&self, caller: &str, key: Key, from_node: bool) -> io::Result<()> {
+        let alike = self.commands.iter().filter(|(_, command)| command.from_node == from_node);
+        let own = alike.clone().filter(|(name, command)| if from_node { command.key == key } else { name.0 == caller });
+        match (from_node, alike.count(), own.count()) {
+            (true, NODE_COMMANDS.., _) | (true, _, COMMANDS_IN_NODE..) => Err(io::Error::other(format!(
+                "a worker runs at most {NODE_COMMANDS} commands from nodes, and {COMMANDS_IN_NODE} in one node; start one \
+                 command that starts the others"
+            ))),
+            (false, COMMANDS.., _) | (false, _, COMMANDS_OF_CALLER..) => Err(io::Error::other(format!(
+                "a worker runs at most {COMMANDS} `exec` commands, and {COMMANDS_OF_CALLER} per caller; end one first"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    fn directory(&self, key: Key) -> PathBuf {
+        self.state_dir.join("tasks").join(key.to_string())
     }
 
     fn find(&mut self, name: &Name, key: Key) -> io::Result<Started> {
@@ -126,14 +152,32 @@ impl Execs {
     }
 
     fn close(&mut self, name: Name) {
-        if let Some(command) = self.commands.remove(&name)
-            && let Some(Ok(process)) = command.started.peek()
-        {
-            process.kill();
+        if let Some(Command { key, from_node, started, .. }) = self.commands.remove(&name) {
+            if let Some(Ok(process)) = started.peek() {
+                process.kill();
+            }
+            if from_node && !self.commands.values().any(|other| other.from_node && other.key == key) {
+                node::set_entered(&self.directory(key), false);
+            }
         }
         self.closed.push_front(name);
         self.closed.truncate(CLOSED);
     }
+}
+
+/// Has the caller repeat a start soon, because the node that it wants to enter has no process yet.
+pub async fn put_off(order: ExecOrder, answers: mpsc::UnboundedSender<WorkerMessage>) {
+    sleep(EARLY).await;
+    answer(&answers, order.call, exec_answer::Result::Response(pending()));
+}
+
+fn pending() -> ExecTaskResponse {
+    ExecTaskResponse { pending: true, ..ExecTaskResponse::default() }
+}
+
+fn answer(answers: &mpsc::UnboundedSender<WorkerMessage>, call: u64, result: exec_answer::Result) {
+    // If the stream has broken, the caller repeats the step.
+    let _ = answers.send(WorkerMessage { message: Some(Message::Exec(ExecAnswer { call, result: Some(result) })) });
 }
 
 async fn carry_out(started: Option<Started>, step: Option<Step>) -> io::Result<ExecTaskResponse> {
@@ -146,6 +190,7 @@ async fn carry_out(started: Option<Started>, step: Option<Step>) -> io::Result<E
         Some(Step::Read(read)) => process.read(read.number).await,
         Some(Step::Write(write)) => process.write(write.number, &write.data).await,
         Some(Step::Resize(size)) => process.resize(size).map(|()| ExecTaskResponse::default()),
+        Some(Step::Signal(signal)) => process.signal(signal).await.map(|()| ExecTaskResponse::default()),
         Some(Step::Start(_) | Step::Close(_)) | None => Ok(ExecTaskResponse::default()),
     }
 }

@@ -236,7 +236,8 @@ impl Plan {
             Ok(Output {
                 glob: values.expand_glob(&output.glob)?,
                 prefix: values.expand(&output.prefix)?,
-                optional: output.optional,
+                // Often node 0 alone writes a result.
+                optional: output.optional || self.is_later_node(values.task.key),
                 stream: output.stream,
             })
         };
@@ -266,7 +267,13 @@ impl Plan {
     fn names_task(&self, prefix: &str) -> bool {
         let names = template::placeholders(prefix);
         // Row values may repeat; only the index identifies a task.
-        names.contains(&"job") && (self.spec().array.is_none() || names.contains(&"index"))
+        let is_alone = self.spec().array.is_none() && self.spec().nodes <= 1;
+        names.contains(&"job") && (is_alone || names.contains(&"index"))
+    }
+
+    /// Whether the attempt is a node of a multi-node job other than node 0.
+    pub fn is_later_node(&self, key: Key) -> bool {
+        self.spec().nodes > 0 && key.ordinal > 0
     }
 
     /// The job's inputs with this task's values.

@@ -12,7 +12,7 @@ use proto::{
     v1::{Cause, Output},
 };
 use rustix::fs::{AtFlags, unlinkat};
-use worker_core::{Failure, Task};
+use worker_core::{Failure, Key, Task};
 
 use crate::{
     attempt::{
@@ -25,6 +25,7 @@ use crate::{
     files,
     image::Pulled,
     isolation::task_user::TaskUser,
+    node::Place,
     session::{blobs::Blobs, connection::Coordinators, session_record::Grounds},
     stage::{Stage, StageFailure},
 };
@@ -51,6 +52,8 @@ pub struct Ready {
     pub image: Option<Box<Pulled>>,
     /// The attempt's Python environment, if its job has one.
     pub environment: Option<Arc<Environment>>,
+    /// The attempt's place in the network, if it is a node of a multi-node job.
+    pub place: Option<Box<Place>>,
     /// The attempt's outputs, with their placeholders replaced.
     pub outputs: Vec<Output>,
     /// See [`Plan::former_prefixes`].
@@ -77,6 +80,7 @@ pub fn is_plain(plan: &Plan) -> bool {
         && plan.spec().image.is_none()
         && plan.spec().secrets.is_empty()
         && plan.spec().checkpoint.is_none()
+        && plan.spec().nodes == 0
 }
 
 impl AttemptPaths {
@@ -118,6 +122,7 @@ pub fn make(task: &Task, plan: &Plan, places: &AttemptPaths, sweeper: &Sweeper) 
         launch,
         image: None,
         environment: None,
+        place: None,
         outputs: plan.outputs(&values)?,
         former: plan.former_prefixes(task)?,
         reuse_key: Bytes::new(),
@@ -163,7 +168,9 @@ pub async fn fetch(
         staged.map_err(|failure| staging(Cause::StageIn, failure))?;
     }
     if let Some(checkpoint) = &plan.spec().checkpoint {
-        let restored = stage.checkpoints(&places.grounds, task.key).restore(&work, &checkpoint.path).await;
+        // All nodes get the checkpoint of node 0, since their own could be of different steps.
+        let key = if plan.is_later_node(task.key) { Key { ordinal: 0, ..task.key } } else { task.key };
+        let restored = stage.checkpoints(&places.grounds, key).restore(&work, &checkpoint.path).await;
         restored.map_err(|failure| staging(Cause::StageIn, failure))?;
     }
     let is_small = inputs.is_empty() && plan.spec().archives.is_empty() && plan.spec().checkpoint.is_none();

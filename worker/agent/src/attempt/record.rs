@@ -6,12 +6,14 @@ use bytes::Bytes;
 use prost::Message;
 use proto::v1;
 use tokio::{sync::watch, task::AbortHandle};
+use worker_core::Key;
 use worker_keeper::protocol;
 
 use crate::{
     attempt::{launch::Launch, saver::Saver, task_proxy},
     environment::Environment,
     image,
+    node::Place,
     stage::streaming::Streamer,
 };
 
@@ -26,6 +28,8 @@ pub struct Record {
     pub launch: Option<Launch>,
     /// The user and sandbox of a task with an image; also taken by the start.
     pub room: Option<Box<protocol::Room>>,
+    /// The place of a node in the network; also taken by the start.
+    pub place: Option<Box<Place>>,
     /// Keeps the attempt's image from being evicted.
     pub image: Option<Arc<image::Entry>>,
     /// Keeps the attempt's Python environment from being evicted.
@@ -70,6 +74,7 @@ impl Record {
             memo,
             launch: None,
             room: None,
+            place: None,
             image: None,
             environment: None,
             working: None,
@@ -90,8 +95,10 @@ impl Record {
             self.calls = Calls::Made(watch::Sender::new(()));
         }
         if let Calls::Made(over) = &self.calls {
+            // A node has a read and a write open for its command on each of the others.
+            let most = task_proxy::CALLS + 2 * self.memo.nodes as usize;
             // The caller may have hung up.
-            let _ = answer.send((over.receiver_count() < task_proxy::CALLS).then(|| over.subscribe()));
+            let _ = answer.send((over.receiver_count() < most).then(|| over.subscribe()));
         }
     }
 }
@@ -161,9 +168,17 @@ pub struct Memo {
     /// The positions of the attempt's GPUs among the worker's; they are free again when its process has ended.
     #[prost(uint32, repeated, tag = "360")]
     pub gpus: Vec<u32>,
+    /// The number of nodes of the attempt's job; 0: it is not a multi-node job.
+    #[prost(uint32, tag = "600")]
+    pub nodes: u32,
 }
 
 impl Memo {
+    /// Whether the attempt with this key is a node of a multi-node job other than node 0.
+    pub fn is_later_node(&self, key: Key) -> bool {
+        self.nodes > 0 && key.ordinal > 0
+    }
+
     /// Decodes a memo from the keeper. An unreadable memo is from another release: its task goes on, and is reported
     /// without outputs.
     pub fn read(bytes: &Bytes) -> Self {

@@ -33,9 +33,10 @@ use crate::{config::Config, core_loop::Event, isolation::users::TaskUsers, sessi
 pub use secrets::Secrets;
 pub use socket::FOLDER;
 
-/// The most connections of all tasks together; further ones wait.
+/// The most connections of all tasks together; further ones wait. A worker that runs nodes allows one more for each node
+/// of the largest job, since each `millgrid-rsh` has its own.
 const CONNECTIONS: usize = 256;
-/// The most open calls of one attempt.
+/// The most open calls of one attempt. A node of a multi-node job has two more for each node.
 pub const CALLS: usize = 128;
 /// A connection without a call is closed after this long; clients reconnect.
 const IDLE: Duration = Duration::from_secs(60);
@@ -74,12 +75,13 @@ pub fn serve(
     let listener = socket::listen(&config.state_dir, config.task_users != TaskUsers::Worker)?;
     let grid = Coordinators::new(config, spread)?.with_window(WINDOW, ALL_WINDOWS);
     let _context = runtime.enter();
-    runtime.spawn(accept(UnixListener::from_std(listener)?, Arc::new(Inside { secrets, grid, events })));
+    let connections = CONNECTIONS + if config.multi_node { proto::limits::NODES as usize } else { 0 };
+    runtime.spawn(accept(UnixListener::from_std(listener)?, Arc::new(Inside { secrets, grid, events }), connections));
     Ok(())
 }
 
-async fn accept(listener: UnixListener, inside: Arc<Inside>) {
-    let room = Arc::new(Semaphore::new(CONNECTIONS));
+async fn accept(listener: UnixListener, inside: Arc<Inside>, connections: usize) {
+    let room = Arc::new(Semaphore::new(connections));
     while let Ok(permit) = Arc::clone(&room).acquire_owned().await {
         match listener.accept().await {
             Ok((stream, _)) => {

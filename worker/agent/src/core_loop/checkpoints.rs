@@ -25,7 +25,7 @@ impl Agent {
     /// Begins the saves of an attempt whose process runs, if its job has a checkpoint. A repeat changes nothing.
     pub(super) fn begin_saves(&mut self, key: Key) {
         let Some(record) = self.records.get_mut(&key).filter(|record| record.saver.is_none()) else { return };
-        let Some(folder) = folder(record) else { return };
+        let Some(folder) = folder(record).filter(|_| !record.memo.is_later_node(key)) else { return };
         let asked = record.memo.checkpoint.as_ref().and_then(|checkpoint| checkpoint.interval?.try_into().ok());
         let (checkpoints, interval) = (self.stage.checkpoints(&self.grounds, key), asked.unwrap_or(INTERVAL));
         let saver = Saver::start(&self.staging, self.works.clone(), key, checkpoints, folder, interval);

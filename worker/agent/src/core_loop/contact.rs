@@ -13,6 +13,7 @@ use crate::{
     attempt::record::{Memo, Record},
     isolation::sandbox,
     keeper::{self, Keeper},
+    node,
 };
 
 /// The time that the grid gets to learn of a pause, so that no grant is under way when the session is given up.
@@ -128,6 +129,7 @@ impl Agent {
                     if let Some(saver) = self.records.get(&key).and_then(|record| record.saver.as_ref()) {
                         saver.stop();
                     }
+                    self.warn_of_checkpoint(key);
                     let exit = exited.into();
                     // Only the logs of attempts that the core holds are ever needed.
                     let mut exit = if self.core.holds(&key) { self.measured(key, exit, None) } else { exit };
@@ -193,16 +195,19 @@ impl Agent {
         for process in welcome.processes {
             let Some(key) = keeper::core_key(process.key) else { continue };
             let memo = Memo::read(&process.memo).taken_over(process.exited.is_some());
+            let directory = self.spools.directory(key);
+            let saves = memo.checkpoint.is_some() && !memo.is_later_node(key);
             let adopted = Adopted {
                 key,
                 resources: memo.resources.unwrap_or_default(),
                 outputs: !memo.outputs.is_empty(),
-                checkpoint: memo.checkpoint.is_some().then_some(Checkpointing { requeue_exit: memo.requeue_exit }),
+                checkpoint: saves.then_some(Checkpointing { requeue_exit: memo.requeue_exit }),
+                is_node: memo.nodes > 0,
+                lost_command: memo.nodes > 0 && node::is_entered(&directory),
                 start_time_ms: process.start_time_ms,
                 after: keeper::core_key(process.after),
                 exit: None,
             };
-            let directory = self.spools.directory(key);
             let (image, environment) =
                 (self.images.adopt(&memo.image_root), self.environments.adopt(&memo.environment));
             self.records.entry(key).or_insert_with(|| Record { image, environment, ..Record::new(directory, memo) });

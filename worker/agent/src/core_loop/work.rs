@@ -7,7 +7,7 @@ use std::{
 
 use prost::Message;
 use proto::v1::{self, Cause, Manifest};
-use worker_core::{Failure, Input, Key, PublishFailure, Task};
+use worker_core::{End, Exit, Failure, Input, Key, PublishFailure, Task};
 use worker_keeper::protocol::{self, from_agent};
 
 use super::{Agent, Event};
@@ -25,6 +25,7 @@ use crate::{
         task_user::{self, TaskUser},
     },
     keeper,
+    node::{Place, StartTime},
     outage::Limit,
     stage::{Earlier, ResolvedOutput, StageFailure, UploadLabels},
 };
@@ -46,7 +47,7 @@ impl Agent {
         let memo = Memo { resources: Some(task.resources), index: task.index, user, ..Memo::default() };
         let memo = Memo { checkpoint: plan.spec().checkpoint.clone(), requeue_exit: plan.spec().requeue_exit, ..memo };
         let memo = Memo { answers: plan.spec().answers, streams_alone: plan.streams_alone(), ..memo };
-        let memo = Memo { current_staging: plan.spec().current_staging, ..memo };
+        let memo = Memo { current_staging: plan.spec().current_staging, nodes: plan.spec().nodes, ..memo };
         self.records.insert(key, Record::new(directory.clone(), memo));
         self.spools.open(key);
         let room = match room {
@@ -71,6 +72,7 @@ impl Agent {
         let lookup = plan.spec().wants_reuse().then(|| self.lookup(&task, image.clone()));
         let (events, environments) = (self.events.clone(), Arc::clone(&self.environments));
         let adds_home = plan.spec().current_staging && self.keeper_knows_mounts;
+        let network = (plan.spec().nodes > 0).then(|| (self.config.address, self.config.endpoints.clone()));
         let fetch = async move {
             let server = made.as_ref().ok().and_then(|ready| ready.launch.fork_server.as_ref());
             let server = server.map(|server| (server, state_dir.as_path()));
@@ -92,6 +94,11 @@ impl Agent {
                     ready.image = Some(pulled);
                 }
                 prepare::environment(&task, &plan, &places, &stage, &blobs, &environments, &mut ready).await?;
+                if let Some((address, endpoints)) = &network {
+                    let place = Box::pin(Place::find(*address, endpoints, key.ordinal)).await;
+                    let place = place.map_err(|error| prepare::system("find an address for the node", &error))?;
+                    ready.place = Some(Box::new(place));
+                }
                 Ok(ready)
             };
             let ready = ready.await;
@@ -149,7 +156,7 @@ impl Agent {
     }
 
     pub(super) fn keep_ready(&mut self, key: Key, result: Result<Ready, Failure>) -> Result<(), Failure> {
-        let Ready { launch, image, environment, outputs, former, reuse_key, not_reused } = result?;
+        let Ready { launch, image, environment, place, outputs, former, reuse_key, not_reused } = result?;
         if image.is_some() && !self.keeper_knows_images {
             let why = std::io::Error::other("its keeper is of an earlier release; drain the worker and restart both");
             return Err(prepare::system("run an image", &why));
@@ -159,7 +166,7 @@ impl Agent {
             (record.memo.outputs, record.memo.former) = (outputs, former);
             (record.memo.reuse_key, record.memo.not_reused) = (reuse_key, not_reused);
             record.scratch = launch.resources.scratch_gib > 0;
-            record.launch = Some(launch);
+            (record.launch, record.place) = (Some(launch), place);
             record.memo.environment = environment.as_ref().map(|built| built.name().to_owned()).unwrap_or_default();
             record.environment = environment;
             if let Some(image) = image {
@@ -187,8 +194,13 @@ impl Agent {
                 server.move_into(room);
             }
         }
-        if record.memo.current_staging
-            && record.memo.checkpoint.is_some()
+        if let Err(error) = self.set_up_node(task, &mut launch, room.as_mut()) {
+            let detail = format!("the worker can't set up the node: {error}");
+            let exit = Exit { end: End::NotStarted, detail, ..Exit::default() };
+            return self.at_once.push_back(Event::Input(Input::Exited { key: task.key, exit }));
+        }
+        let Some(record) = self.records.get_mut(&task.key) else { return };
+        if (record.memo.nodes > 0 || (record.memo.current_staging && record.memo.checkpoint.is_some()))
             && self.keeper_knows_mounts
             && let Some(sandbox) = room.as_mut().and_then(|room| room.sandbox.as_mut())
         {
@@ -258,9 +270,10 @@ impl Agent {
         let (grid, grounds) = (Arc::clone(&self.grid), self.grounds.clone());
         let (reuse_key, not_reused) = (record.memo.reuse_key.clone(), record.memo.not_reused.clone());
         let moved = record.memo.has_fixed_path.then(|| record.directory.clone());
+        let node_start = record.memo.is_later_node(key).then(|| StartTime::of(&record.directory)).flatten();
         let quick = outputs.len() <= QUICK_FILES;
         let upload = async move {
-            let mut earlier = Earlier { former, ..Earlier::default() };
+            let mut earlier = Earlier { former, node_start, ..Earlier::default() };
             if let Some(streamer) = streamer {
                 earlier.streamed = streamer.finish().await;
             }

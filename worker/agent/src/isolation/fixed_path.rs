@@ -1,4 +1,5 @@
-//! Shows an attempt's directory at the same path in every attempt, so that absolute paths in a checkpoint stay valid.
+//! Shows an attempt's directory at the same path in every attempt, so that absolute paths in a checkpoint stay valid, and
+//! on every node of a multi-node job, because MPI starts all ranks in the directory of node 0.
 //!
 //! The whole directory is mounted, with the home and `TMPDIR`: a rename from one mount to another would fail.
 
@@ -14,7 +15,7 @@ use crate::{
 };
 
 /// The attempt's directory as its task sees it.
-const FIXED: &str = "/millgrid-task";
+pub const FIXED: &str = "/millgrid-task";
 
 /// Mounts `directory` at the fixed path, and makes the launch name it by that path alone.
 pub fn apply(directory: &Path, launch: &mut Launch, sandbox: &mut Sandbox) {

@@ -9,7 +9,7 @@ use super::{
     MAX_REQUESTS, MAX_TRANSFERS, ResolvedOutput, Stage, StageFailure, UploadLabels, object::ObjectUrl, select,
     streaming::Streamed,
 };
-use crate::{isolation::task_user::Rights, stage::progress};
+use crate::{isolation::task_user::Rights, node::StartTime, stage::progress};
 
 /// The longest that a failure waits for its uploads to be aborted; the rest goes on in the background.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -22,6 +22,9 @@ pub struct Earlier {
     pub former: Vec<String>,
     /// The uploads that this attempt began while it ran.
     pub streamed: Streamed,
+    /// For a node other than node 0: its start. Files that were staged before it are left out, since they could replace what
+    /// node 0 has made of them.
+    pub node_start: Option<StartTime>,
 }
 
 impl Stage {
@@ -32,7 +35,7 @@ impl Stage {
         directory: &Path,
         user: u32,
         outputs: &[ResolvedOutput],
-        Earlier { former, mut streamed }: Earlier,
+        Earlier { former, mut streamed, node_start }: Earlier,
         labels: &UploadLabels,
         grid_prefix: &str,
     ) -> Result<v1::Manifest, StageFailure> {
@@ -43,7 +46,12 @@ impl Stage {
         let (walked, wanted) = (directory.to_owned(), outputs.to_vec());
         let selected = tokio::task::spawn_blocking(move || {
             let _rights = rights()?;
-            select::select(&walked, &wanted)
+            let mut selected = select::select(&walked, &wanted)?;
+            if let Some(start) = node_start {
+                selected
+                    .retain(|file| !walked.join(&file.path).metadata().is_ok_and(|found| start.finds_staged(&found)));
+            }
+            Ok::<_, StageFailure>(selected)
         });
         let selected = selected.await.map_err(|stopped| StageFailure::transient("outputs", stopped))??;
         selected.iter().try_for_each(|file| file.object.check_free(grid_prefix))?;

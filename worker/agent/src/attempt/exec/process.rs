@@ -7,7 +7,7 @@ use std::{
     io,
     net::Shutdown,
     os::{
-        fd::{AsRawFd, OwnedFd},
+        fd::{AsFd, AsRawFd, OwnedFd},
         unix::net::UnixStream,
     },
     path::PathBuf,
@@ -16,7 +16,7 @@ use std::{
 use bytes::Bytes;
 use proto::{
     limits::EXEC_PIECE_BYTES,
-    v1::{ExecExit, ExecStart, ExecTaskResponse, TerminalSize},
+    v1::{ExecExit, ExecSignal, ExecStart, ExecTaskResponse, TerminalSize},
 };
 use rustix::{buffer::spare_capacity, io::Errno};
 use tokio::{io::unix::AsyncFd, sync::Mutex, task};
@@ -39,6 +39,7 @@ pub struct Process {
     stderr: Option<AsyncFd<OwnedFd>>,
     reading: Mutex<Reading>,
     writing: Mutex<Writing>,
+    signalled: Mutex<Latest>,
 }
 
 #[derive(Default)]
@@ -63,8 +64,8 @@ struct Latest {
 impl Process {
     /// Has the keeper start the command beside this attempt.
     pub async fn start(state_dir: PathBuf, key: Key, start: ExecStart) -> io::Result<Self> {
-        let order =
-            Exec { key: Some(key.into()), argv: start.command, terminal: start.terminal.map(window), term: start.term };
+        let ExecStart { command: argv, terminal, term, from_node: is_part } = start;
+        let order = Exec { key: Some(key.into()), argv, terminal: terminal.map(window), term, is_part };
         let ExecProcess { control, stdin, stdout, stderr } =
             task::spawn_blocking(move || ExecProcess::start(&state_dir, &order)).await??;
         Ok(Self {
@@ -72,6 +73,7 @@ impl Process {
             stdout: register(stdout)?,
             stderr: stderr.map(register).transpose()?,
             reading: Mutex::default(),
+            signalled: Mutex::default(),
             writing: Mutex::new(Writing { latest: Latest::default(), stdin: Some(register(stdin)?) }),
         })
     }
@@ -120,6 +122,19 @@ impl Process {
         exec::resize(self.stdout.get_ref(), window(size))
     }
 
+    /// Has the keeper send a signal to the command's own process, unless that has ended.
+    pub async fn signal(&self, ExecSignal { number, signal }: ExecSignal) -> io::Result<()> {
+        let Ok(signal @ 1..=64) = u8::try_from(signal) else {
+            return Err(io::Error::other(format!("`signal` is {signal}, but must be from 1 to 64")));
+        };
+        let mut latest = self.signalled.lock().await;
+        if latest.is_followed_by(number)? {
+            offer(&self.control, &[signal]).await?;
+            latest.number = number;
+        }
+        Ok(())
+    }
+
     /// Has the keeper kill the command now, though steps may still refer to it.
     pub fn kill(&self) {
         let _ = self.control.get_ref().shutdown(Shutdown::Write);
@@ -156,10 +171,10 @@ async fn readable(file: &AsyncFd<impl AsRawFd>) -> io::Result<()> {
 }
 
 /// Writes as soon as there is room; 0: nothing reads any more.
-async fn offer(input: &AsyncFd<OwnedFd>, data: &[u8]) -> io::Result<usize> {
+async fn offer(input: &AsyncFd<impl AsFd + AsRawFd>, data: &[u8]) -> io::Result<usize> {
     loop {
         let mut ready = input.writable().await?;
-        match rustix::io::write(input, data) {
+        match rustix::io::write(input.get_ref(), data) {
             Err(Errno::AGAIN) if !ready.ready().is_write_closed() => ready.clear_ready(),
             written => return Ok(written.unwrap_or(0)),
         }
