@@ -1,5 +1,7 @@
 //! `millgrid task exec`: a command or a shell beside a running task.
 
+pub mod rsh;
+
 use std::{
     convert::Infallible,
     ffi::OsString,
@@ -82,16 +84,7 @@ pub async fn run(Verb::Exec(args): Verb, context: &Context) -> Result<u8, Failur
         signal = signals.any() => Ok(ExecExit { code: 128 + signal as u32, detail: String::new() }),
         ended = remote.run(command) => ended,
     };
-    if !matches!(&ended, Err(Failure::Grid(error)) if error.code() == tonic::Code::PermissionDenied) {
-        remote.grid = remote.grid.until(Instant::now() + CLOSING);
-        // If this fails, the worker kills the command after its caller's silence.
-        let _ = remote.step(Some(Step::Close(ExecClose {}))).await;
-    }
-    let ExecExit { code, detail } = ended?;
-    if !detail.is_empty() {
-        context.note(&detail);
-    }
-    Ok(u8::try_from(code).unwrap_or(u8::MAX))
+    remote.close(ended, context).await
 }
 
 /// The command on its worker.
@@ -104,18 +97,43 @@ struct Remote {
 
 impl Remote {
     async fn run(&mut self, command: Vec<OsString>) -> Result<ExecExit, Failure> {
+        self.start(command, false).await?;
+        let _raw = (self.has_terminal && io::stdin().is_terminal()).then(RawMode::enter).transpose().map_err(local)?;
+        self.attend(self.copy_input()).await
+    }
+
+    async fn start(&mut self, command: Vec<OsString>, from_node: bool) -> Result<(), Failure> {
         let start = ExecStart {
             command: command.into_iter().map(|word| word.into_vec().into()).collect(),
             terminal: self.has_terminal.then(size),
             term: std::env::var("TERM").ok().filter(|_| self.has_terminal).unwrap_or_default(),
+            from_node,
         };
         self.request.attempt = self.step(Some(Step::Start(start))).await?.attempt;
-        let _raw = (self.has_terminal && io::stdin().is_terminal()).then(RawMode::enter).transpose().map_err(local)?;
+        Ok(())
+    }
+
+    /// Serves a started command until it ends; `input` feeds it.
+    async fn attend(&self, input: impl Future<Output = Result<(), Failure>>) -> Result<ExecExit, Failure> {
         tokio::select! {
             ended = self.copy_output() => ended,
-            Err(failure) = self.copy_input() => Err(failure),
+            Err(failure) = input => Err(failure),
             Err(failure) = self.keep_alive() => Err(failure),
         }
+    }
+
+    /// Kills the command if it still runs; its exit code.
+    async fn close(mut self, ended: Result<ExecExit, Failure>, context: &Context) -> Result<u8, Failure> {
+        if !matches!(&ended, Err(Failure::Grid(error)) if error.code() == tonic::Code::PermissionDenied) {
+            self.grid = self.grid.until(Instant::now() + CLOSING);
+            // If this fails, the worker kills the command after its caller's silence.
+            let _ = self.step(Some(Step::Close(ExecClose {}))).await;
+        }
+        let ExecExit { code, detail } = ended?;
+        if !detail.is_empty() {
+            context.note(&detail);
+        }
+        Ok(u8::try_from(code).unwrap_or(u8::MAX))
     }
 
     async fn step(&self, step: Option<Step>) -> Result<ExecTaskResponse, Failure> {
