@@ -81,6 +81,7 @@ impl Purpose {
     fn shows(&self) -> (Vec<u64>, Detail) {
         match self {
             Self::Query(_, Asked::GetJob(v1::GetJobRequest { job_id, last: false, .. }))
+            | Self::Query(_, Asked::GetFlow(v1::GetFlowRequest { job_id, .. }))
             | Self::Write(_, Outcome::Job(job_id) | Outcome::Cancelled { job: job_id, .. }) => {
                 (vec![*job_id], Detail::Record)
             }
@@ -88,6 +89,9 @@ impl Purpose {
                 _,
                 Asked::ListTasks(v1::ListTasksRequest { job_id, .. })
                 | Asked::ListOutputs(v1::ListOutputsRequest { job_id, .. })
+                | Asked::GetTaskMap(v1::GetTaskMapRequest { job_id, .. })
+                | Asked::GetTimeline(v1::GetTimelineRequest { job_id, .. })
+                | Asked::GetJobUsage(v1::GetJobUsageRequest { job_id })
                 | Asked::ExplainJob(v1::ExplainJobRequest { job_id, .. })
                 | Asked::ReadLogs(v1::ReadLogsRequest { job_id, .. }),
             ) => (vec![*job_id], Detail::Tasks),

@@ -3,6 +3,7 @@
 pub(crate) mod answers;
 pub(crate) mod archives;
 pub(crate) mod inputs;
+pub(crate) mod insights;
 pub(crate) mod logs;
 pub(crate) mod operations;
 pub(crate) mod outbox;

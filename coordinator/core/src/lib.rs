@@ -10,6 +10,7 @@
 
 pub mod limits;
 pub mod refusal;
+pub mod series;
 
 mod auth;
 mod calls;
@@ -21,6 +22,7 @@ mod observer;
 mod pools;
 mod raft;
 mod settings;
+mod summary;
 mod watches;
 mod workers;
 
@@ -36,3 +38,4 @@ pub use jobs::archives::is_pinned as is_archive_pinned;
 pub use messages::{Audited, CallId, Effect, FailedAttempts, Input, Metrics};
 pub use observer::Work;
 pub use settings::Settings;
+pub use summary::{Question, Reading, Summary};

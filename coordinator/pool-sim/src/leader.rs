@@ -131,6 +131,7 @@ impl Leader {
             | Effect::Digest { .. }
             | Effect::KeepSegments { .. }
             | Effect::ReadHistory { .. }
+            | Effect::Summarize { .. }
             | Effect::DeclarationRefused { .. }
             | Effect::Audit(_)
             | Effect::Report(_)

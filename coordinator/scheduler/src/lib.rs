@@ -57,4 +57,6 @@ pub use requirements::QUEUE_LABEL;
 pub use rules::{Feature, NEWEST_RULES, OLDEST_RULES};
 pub use snapshot::Malformed;
 pub use state::State;
-pub use view::{Backlog, Instruction, JobFilter, JobSubmissionView, LogLocation, Page, SessionView};
+pub use view::{
+    Backlog, Grouping, Instruction, JobFilter, JobSubmissionView, LogLocation, Page, SessionView, TimelineQuery,
+};

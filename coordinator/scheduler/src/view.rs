@@ -1,10 +1,12 @@
 //! Reads: the state as the public API shows it.
 
 mod grid;
+mod insights;
 mod jobs;
 mod tasks;
 
 pub use self::grid::Backlog;
+pub use self::insights::{Grouping, TimelineQuery};
 pub(crate) use self::tasks::state_of;
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -35,6 +37,10 @@ pub struct JobFilter {
     pub labels: BTreeMap<String, String>,
     /// Only jobs accepted at this time or later, milliseconds since the Unix epoch.
     pub created_after_ms: Option<i64>,
+    /// Only jobs whose name contains this text, once its ASCII letters are in lower case.
+    pub name_contains: Option<String>,
+    /// Only jobs of which this worker holds an attempt.
+    pub worker: Option<String>,
 }
 
 /// One page of the jobs that a filter shows.

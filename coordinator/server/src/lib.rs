@@ -27,6 +27,7 @@ mod declared_pools;
 mod disk;
 mod fleet;
 mod history;
+mod insights;
 mod program;
 mod telemetry;
 mod threads;

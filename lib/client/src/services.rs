@@ -96,6 +96,15 @@ calls! { "Workers." workers -> Workers:
     write uncordon(UncordonWorkerRequest) -> Worker, "Ends a cordon, and a quarantine.";
 }
 
+calls! { "Aggregates over many jobs or tasks." insights -> Insights:
+    read count_jobs(CountJobsRequest) -> JobCounts, "Counts jobs and their tasks by state.";
+    read task_map(GetTaskMapRequest) -> TaskMap, "A job's tasks in cells, counted by state.";
+    read timeline(GetTimelineRequest) -> Timeline, "The attempts of a job or on a worker over time.";
+    read job_usage(GetJobUsageRequest) -> JobUsage, "The resources that a job requested and used.";
+    read flow(GetFlowRequest) -> Flow, "The jobs that dependencies connect to a job.";
+    read series(GetSeriesRequest) -> SeriesSet, "The load and cost of the grid, its queues or its pools over time.";
+}
+
 calls! { "The coordinators themselves." cluster -> Cluster:
     read status(GetClusterStatusRequest) -> ClusterStatus, "All members, their places in the log and digests.";
     read transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse, "Moves leadership; a repeat moves it to the same member.";

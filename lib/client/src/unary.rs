@@ -14,8 +14,9 @@ use crate::{Channel, Error, Grid};
 const MAX_ANSWER_BYTES: usize = 32 << 20;
 
 impl Grid {
-    /// Sends `request` to its method, as [`Grid::call_as`] does. `request_id` is empty for a read.
-    pub(crate) async fn unary<R: Unary>(&self, request_id: &str, request: &R) -> Result<R::Answer, Error> {
+    /// Sends `request` to its method, as [`Grid::call_as`] does. A write must carry `request_id` in its own field too,
+    /// or a retry could repeat it. For a read, `request_id` is empty.
+    pub async fn unary<R: Unary>(&self, request_id: &str, request: &R) -> Result<R::Answer, Error> {
         let request = Bytes::from(request.encode_to_vec());
         self.call_as(request_id, move |channel| send::<R>(channel, request.clone())).await
     }

@@ -17,8 +17,8 @@ use crate::{
     calls::Asker,
     history::{self, History, Purpose},
     jobs::{
-        archives, inputs::Inputs, logs::Logs, operations, progress::Progress, queries, rate_limit::Paces, requests,
-        streams::Streams,
+        archives, inputs::Inputs, insights, logs::Logs, operations, progress::Progress, queries, rate_limit::Paces,
+        requests, streams::Streams,
     },
     limits,
     messages::CallId,
@@ -224,6 +224,15 @@ calls! {
         requests::set_hold(&asker, asked.request_id, asked.job_id, false);
     SetJob(asked)         Editors Write Permission::change(asked.job_id) => operations::set_job(&asker, asked);
     RemoveJob(asked)      Editors Write Permission::change(asked.job_id) => requests::remove(context, &asker, asked);
+
+    CountJobs(asked)      Clients Read Permission::AnyRole => insights::count_jobs(context, &asker, asked);
+    GetTaskMap(asked)     Viewers Read Permission::see(asked.job_id) => insights::task_map(context, history, &asker, &asked);
+    GetTimeline(asked)    Viewers Read if asked.job_id == 0 { Permission::AnyRole } else { Permission::see(asked.job_id) } =>
+        insights::timeline(context, history, &asker, asked);
+    GetJobUsage(asked)    Viewers Read Permission::see(asked.job_id) => insights::job_usage(context, history, &asker, &asked);
+    GetFlow(asked)        Viewers Read Permission::see(asked.job_id) => insights::flow(context, history, &asker, &asked);
+    // Only the leader knows how many machines a pool needs.
+    GetSeries(asked)      Clients LeaderRead Permission::AnyRole => insights::series(context, pools.needs(), &asker, &asked);
 
     GetQueue(asked)       Clients Read Permission::AnyRole => queries::get_queue(context, &asker, &asked);
     ListQueues(_)         Clients Read Permission::AnyRole => queries::list_queues(context);

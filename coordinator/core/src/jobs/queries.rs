@@ -234,22 +234,44 @@ fn page_of_jobs(
     request: &v1::ListJobsRequest,
 ) -> Result<(v1::ListJobsResponse, Option<u64>), Refusal> {
     let before = page_start(&request.page_token)?;
-    let created_after_ms = request
-        .created_after
-        .as_ref()
-        .map(|time| time.seconds.saturating_mul(1_000).saturating_add(i64::from(time.nanos / 1_000_000)));
-    let filter = JobFilter {
-        owner: (!request.all).then(|| caller.name.clone()),
+    let filter = job_filter(caller, sight, request)?;
+    let limit = page_size(request.page_size, limits::DEFAULT_PAGE_SIZE);
+    let page = state.jobs(&filter, before, limit);
+    Ok((v1::ListJobsResponse { jobs: page.jobs, next_page_token: token(page.next) }, page.missing))
+}
+
+/// The filter of a list or a count of jobs.
+pub(crate) fn job_filter(
+    caller: &Caller,
+    sight: Option<Visibility>,
+    request: &v1::ListJobsRequest,
+) -> Result<JobFilter, Refusal> {
+    Ok(JobFilter {
+        owner: filter_text("owner", &request.owner)?.or_else(|| (!request.all).then(|| caller.name.clone())),
         sight,
         ended: request.all,
         states: distinct(request.states()),
         queue: request.queue.clone(),
         labels: request.labels.clone(),
-        created_after_ms,
-    };
-    let limit = page_size(request.page_size, limits::DEFAULT_PAGE_SIZE);
-    let page = state.jobs(&filter, before, limit);
-    Ok((v1::ListJobsResponse { jobs: page.jobs, next_page_token: token(page.next) }, page.missing))
+        created_after_ms: request.created_after.as_ref().map(wall_ms),
+        name_contains: filter_text("name_contains", &request.name_contains)?.map(|text| text.to_ascii_lowercase()),
+        worker: filter_text("worker", &request.worker)?,
+    })
+}
+
+/// A name to filter by; `None` if it is empty.
+pub(crate) fn filter_text(field: &str, text: &str) -> Result<Option<String>, Refusal> {
+    if text.len() > proto::limits::NAME_BYTES {
+        let message =
+            format!("`{field}` has {} bytes, and a name has {} at most", text.len(), proto::limits::NAME_BYTES);
+        return Err(invalid(field, message, "shorten it"));
+    }
+    Ok((!text.is_empty()).then(|| text.to_owned()))
+}
+
+/// Converts a time to milliseconds since the Unix epoch.
+pub(crate) fn wall_ms(time: &proto::Timestamp) -> i64 {
+    time.seconds.saturating_mul(1_000).saturating_add(i64::from(time.nanos / 1_000_000))
 }
 
 pub(crate) fn list_tasks(

@@ -54,6 +54,7 @@ pub const METHODS: &[(&str, &[Role])] = &[
     ("/millgrid.internal.v1.PeerService/Join", COORDINATORS),
     ("/millgrid.internal.v1.PeerService/FetchSnapshot", COORDINATORS),
     ("/millgrid.internal.v1.PeerService/Probe", COORDINATORS),
+    ("/millgrid.internal.v1.PeerService/FetchSamples", COORDINATORS),
     ("/grpc.health.v1.Health/Check", ALL),
     ("/grpc.health.v1.Health/Watch", ALL),
     ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", ALL),

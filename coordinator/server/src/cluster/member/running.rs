@@ -32,6 +32,7 @@ use crate::{
     exit::Ending,
     history::{Counts, Files},
     identity::Identity,
+    insights::Series,
     telemetry::audit,
     threads::{core::Published, queue, replica, snapshots::Newest},
 };
@@ -63,6 +64,8 @@ pub struct Running {
     pub(crate) segments: Arc<Files>,
     /// The numbers of all segments and of the segments on this disk.
     pub history: Arc<Counts>,
+    /// The time series of the grid's load.
+    pub(crate) series: Series,
     pub(super) status: Arc<RwLock<Status>>,
     /// The status of this member's disk.
     pub(crate) disk: Arc<Disk>,

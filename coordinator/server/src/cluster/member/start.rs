@@ -27,6 +27,7 @@ use crate::{
     exit::Exit,
     fleet::{self, Fleet},
     history::{Counts, Fetcher, Files},
+    insights::{self, Series},
     telemetry::audit,
     threads::{activity::Duty, core, digests, history, inbox::Inbox, log, replica, snapshots, watchdog},
 };
@@ -154,6 +155,10 @@ pub(super) fn start(
     threads.push(handle);
     let (to_digests, handle) = digests::start(Arc::clone(&inbox))?;
     threads.push(handle);
+    let series = Series::open(&config.data_dir);
+    let (to_insights, handle) = insights::start(Arc::clone(&inbox), series.clone())?;
+    threads.push(handle);
+    tokio::spawn(insights::peers::copy(Arc::clone(&channels), record.cluster_id.clone(), series.clone()));
     let counts = Arc::new(Counts::default());
     let (history, handles) = history::start(history::Parts {
         files: Arc::clone(&segments),
@@ -183,6 +188,7 @@ pub(super) fn start(
         replica: to_replica.clone(),
         snapshots: to_snapshots.clone(),
         digests: to_digests,
+        insights: to_insights,
         audit: to_audit,
         fleet: fleet::start(
             Fleet { command: config.fleet_command.clone(), cluster_id: membership.cluster_id.clone() },
@@ -239,6 +245,7 @@ pub(super) fn start(
         newest_snapshot,
         segments,
         history: counts,
+        series,
         status,
         disk,
         published,

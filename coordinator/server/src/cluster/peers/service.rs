@@ -7,8 +7,9 @@ use std::{
 };
 
 use proto::internal::{
-    FetchSegmentRequest, FetchSegmentResponse, FetchSnapshotRequest, JoinRequest, JoinResponse, PeerBatch,
-    ProbeRequest, ProbeResponse, PushResponse, SendSnapshotResponse, SnapshotChunk, peer_service_server::PeerService,
+    FetchSamplesRequest, FetchSamplesResponse, FetchSegmentRequest, FetchSegmentResponse, FetchSnapshotRequest,
+    JoinRequest, JoinResponse, PeerBatch, ProbeRequest, ProbeResponse, PushResponse, SendSnapshotResponse,
+    SnapshotChunk, peer_service_server::PeerService,
 };
 use replication::Input;
 use tokio::time::timeout;
@@ -19,6 +20,7 @@ use crate::{
     api::{identity, status},
     clock,
     cluster::member::{Member, Running},
+    insights,
     threads::replica,
 };
 
@@ -118,6 +120,15 @@ impl PeerService for PeerListener {
         let running = self.member.running()?;
         running.peer_of(&request)?;
         segment::read(&running, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn fetch_samples(
+        &self,
+        request: Request<FetchSamplesRequest>,
+    ) -> Result<Response<FetchSamplesResponse>, Status> {
+        let running = self.member.running()?;
+        running.peer_of(&request)?;
+        insights::peers::page(&running, request.into_inner()).await.map(Response::new)
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {

@@ -1,0 +1,105 @@
+//! Aggregates that are computed away from the core's thread, on a clone of the state.
+
+use std::collections::BTreeMap;
+
+use proto::{
+    internal::{Refusal, Sample, call_response::Response},
+    v1::SeriesScope,
+};
+use scheduler::{Grouping, JobFilter, State, TimelineQuery, Visibility};
+
+use crate::{
+    refusal,
+    series::{self, Samples},
+};
+
+/// A call of `InsightService` that was authorized and validated, with all that its answer is made of.
+#[derive(Debug)]
+pub struct Summary {
+    caller: String,
+    question: Question,
+    state: State,
+    /// The state with the job that the call is about, if that was brought from the history.
+    archived: Option<State>,
+    wall_ms: i64,
+}
+
+/// The content of a [`Summary`]. Equal questions about the same state have the same answer, whoever asks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Question {
+    /// `CountJobs`.
+    Counts { filter: JobFilter, grouping: Option<Grouping> },
+    /// `GetTaskMap`.
+    TaskMap { job: u64, first: u32, count: u32, cells: u32 },
+    /// `GetTimeline`.
+    Timeline(TimelineQuery),
+    /// `GetJobUsage`.
+    Usage { job: u64 },
+    /// `GetFlow`.
+    Flow { job: u64, sight: Option<Visibility>, max_jobs: u32 },
+    /// `GetSeries`, with the machines that each pool needs now.
+    Series { scope: SeriesScope, name: String, window_s: u32, max_points: u32, needed: BTreeMap<String, u32> },
+}
+
+impl Summary {
+    pub(crate) fn new(caller: String, question: Question, state: State, archived: Option<State>, wall_ms: i64) -> Self {
+        Self { caller, question, state, archived, wall_ms }
+    }
+
+    /// The caller's name.
+    pub fn caller(&self) -> &str {
+        &self.caller
+    }
+
+    /// The question, by which answers may be cached.
+    pub fn question(&self) -> &Question {
+        &self.question
+    }
+
+    /// Computes the answer, which may take some hundred milliseconds.
+    pub fn compute(&self, samples: &Samples) -> Result<Response, Refusal> {
+        let (home, now_ms) = (self.archived.as_ref().unwrap_or(&self.state), self.wall_ms);
+        let (job, answer) = match &self.question {
+            Question::Counts { filter, grouping } => {
+                return Ok(Response::JobCounts(self.state.count_jobs(filter, grouping.as_ref(), now_ms)));
+            }
+            Question::Series { scope, name, window_s, max_points, needed } => {
+                let current = sample(&self.state, needed, now_ms);
+                return Ok(Response::SeriesSet(samples.series(*scope, name, *window_s, *max_points, &current, now_ms)));
+            }
+            &Question::TaskMap { job, first, count, cells } => {
+                (job, home.task_map(job, first, count, cells, now_ms).map(Response::TaskMap))
+            }
+            Question::Timeline(query) => (query.job.unwrap_or(0), home.timeline(query, now_ms).map(Response::Timeline)),
+            &Question::Usage { job } => (job, home.job_usage(job, now_ms).map(Response::JobUsage)),
+            Question::Flow { job, sight, max_jobs } => {
+                (*job, self.state.flow(*job, home, sight.as_ref(), *max_jobs, now_ms).map(Response::Flow))
+            }
+        };
+        answer.ok_or_else(|| refusal::job_not_found(job))
+    }
+}
+
+/// The leader's view of the grid at one moment, from which a sample of the time series is made.
+#[derive(Debug)]
+pub struct Reading {
+    state: State,
+    needed: BTreeMap<String, u32>,
+    wall_ms: i64,
+}
+
+impl Reading {
+    pub(crate) fn new(state: State, needed: BTreeMap<String, u32>, wall_ms: i64) -> Self {
+        Self { state, needed, wall_ms }
+    }
+
+    /// Computes the sample, in time linear in the workers and machines.
+    pub fn sample(&self) -> Sample {
+        sample(&self.state, &self.needed, self.wall_ms)
+    }
+}
+
+fn sample(state: &State, needed: &BTreeMap<String, u32>, wall_ms: i64) -> Sample {
+    let time_s = series::floor(wall_ms.div_euclid(1_000), series::FINE_STEP_S);
+    Sample { time_s, step_s: series::FINE_STEP_S, rows: state.load(needed, wall_ms) }
+}
