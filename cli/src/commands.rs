@@ -30,6 +30,7 @@ pub mod support;
 pub mod task;
 pub mod token;
 pub mod top;
+pub mod ui;
 pub mod version;
 pub mod wait;
 pub mod worker;

@@ -1,0 +1,107 @@
+//! The methods that the page may call. It is an allow list, so a new method is refused until it is added here. None of
+//! them starts a command that the caller chooses, or touches tokens and roles.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use client::{Grid, Piece};
+use proto::{methods::Unary, v1, wire::Wire};
+use tokio::sync::{Semaphore, mpsc};
+use tonic::Code;
+
+use super::frame::{CallError, Reply};
+
+const READ_LOGS: &str = "/millgrid.v1.JobService/ReadLogs";
+
+/// One call of the page, and the way back to it.
+pub struct Call {
+    pub grid: Grid,
+    pub read_only: bool,
+    pub number: u32,
+    pub replies: mpsc::Sender<(u32, Reply)>,
+    /// A permit for each message of a stream that the page has room for.
+    pub window: Arc<Semaphore>,
+}
+
+macro_rules! allow {
+    (reads: $($read:ident)*; writes: $($write:ident)*;) => {
+        impl Call {
+            async fn dispatch(&self, path: &str, message: Bytes) -> Result<(), CallError> {
+                // Boxing keeps a call's future from having the size of all methods together.
+                match path {
+                    READ_LOGS => Box::pin(self.read_logs(decode(message)?)).await,
+                    $(<v1::$read as Unary>::PATH => Box::pin(self.unary("", decode::<v1::$read>(message)?)).await,)*
+                    $(<v1::$write as Unary>::PATH => {
+                        self.check_writable()?;
+                        let mut request: v1::$write = decode(message)?;
+                        if request.request_id.is_empty() {
+                            request.request_id = client::request_id();
+                        }
+                        let request_id = request.request_id.clone();
+                        Box::pin(self.unary(&request_id, request)).await
+                    })*
+                    _ => {
+                        let message = format!("the dashboard may not call `{path}`");
+                        Err(CallError::new(Code::PermissionDenied, "METHOD_NOT_ALLOWED", message, "use the command line"))
+                    }
+                }
+            }
+        }
+    };
+}
+
+allow! {
+    reads:
+        GetCallerRequest GetClusterStatusRequest ListBackupsRequest GetHistoryRequest
+        GetJobRequest ListJobsRequest ListTasksRequest ListOutputsRequest ListProgressRequest ExplainJobRequest
+        GetQueueRequest ListQueuesRequest ListLicensesRequest GetFairShareRequest
+        GetPoolRequest ListPoolsRequest GetWorkerRequest ListWorkersRequest
+        GetScheduleRequest ListSchedulesRequest
+        CountJobsRequest GetTaskMapRequest GetTimelineRequest GetJobUsageRequest GetFlowRequest GetSeriesRequest;
+    writes:
+        CancelJobRequest HoldJobRequest ReleaseJobRequest RetryJobRequest RequeueJobRequest
+        PauseScheduleRequest ResumeScheduleRequest RunScheduleRequest;
+}
+
+impl Call {
+    /// Makes the call, and sends its responses and its end.
+    pub async fn run(self, path: String, message: Bytes) {
+        let result = self.dispatch(&path, message).await;
+        self.send(Reply::End(result)).await;
+    }
+
+    async fn unary<R: Unary>(&self, request_id: &str, request: R) -> Result<(), CallError> {
+        let answer = self.grid.unary(request_id, &request).await?.encode_to_vec();
+        self.send(Reply::Message(answer)).await;
+        Ok(())
+    }
+
+    /// Streams a log. The client resumes it after a failover, so the page gets each byte once.
+    async fn read_logs(&self, request: v1::ReadLogsRequest) -> Result<(), CallError> {
+        let mut logs = self.grid.jobs().logs(request);
+        while let Some(Piece { stream, attempt, offset, data, lost_bytes, end }) = logs.next().await? {
+            self.window.acquire().await.expect("a window is never closed").forget();
+            let message = v1::ReadLogsResponse { stream: stream.into(), attempt, offset, data, lost_bytes, end };
+            self.send(Reply::Message(message.encode_to_vec())).await;
+        }
+        Ok(())
+    }
+
+    fn check_writable(&self) -> Result<(), CallError> {
+        if self.read_only {
+            let hint = "start `millgrid ui` without `--read-only`";
+            return Err(CallError::new(Code::PermissionDenied, "READ_ONLY", "this dashboard is read-only", hint));
+        }
+        Ok(())
+    }
+
+    async fn send(&self, reply: Reply) {
+        // The send fails only if the socket has closed, which also ends this task.
+        let _ = self.replies.send((self.number, reply)).await;
+    }
+}
+
+fn decode<R: Wire>(message: Bytes) -> Result<R, CallError> {
+    R::from_bytes(message)
+        .map_err(|error| CallError::new(Code::InvalidArgument, "MALFORMED", error.to_string(), "reload the page"))
+}
