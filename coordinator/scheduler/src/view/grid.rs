@@ -96,7 +96,12 @@ impl State {
     /// The wall clock at the submit of the oldest job that has tasks ready to start. Jobs that are held, wait for other jobs
     /// or are in a paused queue don't count. Takes time for each bucket and priority, not for each job.
     pub fn oldest_waiting_ms(&self) -> Option<i64> {
-        let is_served = |queue: &str| self.queues.get(queue).is_some_and(|queue| !queue.paused);
+        self.oldest_waiting_in(|_| true)
+    }
+
+    /// [`Self::oldest_waiting_ms`] for some queues.
+    pub(super) fn oldest_waiting_in(&self, is_chosen: impl Fn(&str) -> bool) -> Option<i64> {
+        let is_served = |queue: &str| is_chosen(queue) && self.queues.get(queue).is_some_and(|queue| !queue.paused);
         let ready = self.indexes.ready.iter().filter(|(bucket, _)| is_served(&bucket.queue));
         let grown = self.indexes.grown.iter().filter(|(bucket, _)| is_served(&bucket.queue));
         // Within one priority the oldest job comes first.
