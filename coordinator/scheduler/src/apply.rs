@@ -7,6 +7,7 @@ mod deadlines;
 mod declared_pools;
 mod dependencies;
 mod ends;
+mod gangs;
 mod grants;
 mod hold;
 mod needs;
@@ -127,6 +128,8 @@ commands! {
     GrantTasks              since 1: admit_grants,       grant;
     AssignPublications      since 1: admit_always,       assign_publications;
     Reserve                 since 1: admit_always,       reserve;
+    GrantGang               since 8: admit_always,       grant_gang;
+    ReserveGang             since 8: admit_always,       reserve_gang;
 
     CreateQueue (request)   since 1: admit_create_queue, create_queue;
     SetQueue (request)      since 1: admit_set_queue,    set_queue;

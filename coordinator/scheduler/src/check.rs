@@ -1,5 +1,7 @@
 //! Checks the invariants of a state: all derived data is recomputed from the records, slowly and plainly, and compared.
 
+mod gangs;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -72,7 +74,9 @@ impl State {
         let mut census = Census { newest, ..Census::default() };
         for (id, job) in self.jobs.iter() {
             self.check_job(id, job, &mut census)?;
+            self.check_gang(id, job)?;
         }
+        self.check_gang_reservations()?;
         self.check_sessions(&census)?;
         self.check_indexes(&census)?;
         self.check_history(&census)?;
@@ -152,6 +156,7 @@ impl State {
                         session.used.add(&shape);
                     }
                 }
+                Phase::Ended(_) => running += 1,
                 Phase::Publishing(publication) => {
                     publishing += 1;
                     holds("a publishing attempt has not ended", record.attempt > newest, which)?;

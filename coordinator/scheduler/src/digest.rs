@@ -160,6 +160,7 @@ fn put_event(bytes: &mut Vec<u8>, event: &Event) {
                 bytes.put_u64_le(resources.scratch_gib);
             }
         }
+        Event::NodeStarts { session, key } => put_attempt(bytes, 60, *session, key),
         Event::AttemptStarted { session, key } => put_attempt(bytes, 4, *session, key),
         Event::AttemptReturned { session, key } => put_attempt(bytes, 5, *session, key),
         Event::AttemptEnded { session, key, cause, exit_code, signal, end } => {

@@ -1,6 +1,7 @@
 //! Explanations of why a task waits, why it failed or where it runs, from the planner's own predicates.
 
 mod feasibility;
+mod gangs;
 mod parent;
 mod place;
 mod summary;
@@ -9,6 +10,7 @@ mod workers;
 use proto::v1::{self, Capacity, JobState, Reason, TaskState, WaitReason};
 
 use self::feasibility::feasible;
+pub(crate) use self::summary::describe_end;
 use crate::{
     State,
     job::{Edge, Job, Phase, Record, TaskPhase},
@@ -217,7 +219,7 @@ impl State {
         match ordinal {
             Some(ordinal) => match job.records.get(&ordinal)?.phase {
                 Phase::Backoff { until_ms } => Some(until_ms),
-                Phase::Pending | Phase::Leased(_) | Phase::Publishing(_) => None,
+                Phase::Pending | Phase::Leased(_) | Phase::Publishing(_) | Phase::Ended(_) => None,
             },
             None if job.counts.pending > 0 || job.counts.backoff == 0 => None,
             None => self.indexes.timers.iter().find(|(_, of, _)| *of == id).map(|(until_ms, ..)| *until_ms),

@@ -182,7 +182,7 @@ impl Indexes {
     pub fn set_deadlines(&mut self, id: u64, job: &mut Job) {
         let due = job.deadlines();
         let Some(extra) = job.extra.as_deref_mut() else { return };
-        for (at, which) in [(0, 0u8), (1, 1)] {
+        for (at, which) in [(0, 0u8), (1, 1), (2, 2)] {
             if extra.armed[at] != due[at] {
                 self.deadlines.extend(due[at].map(|due| (due, id, which)));
                 if let Some(before) = extra.armed[at] {
@@ -293,7 +293,7 @@ impl Indexes {
                     self.orphans.insert((id, *ordinal));
                 }
                 Phase::Pending if record.memory_mib > 0 => self.set_grown(id, job, *ordinal, record.memory_mib, true),
-                Phase::Publishing(_) | Phase::Pending | Phase::Leased(_) => {}
+                Phase::Publishing(_) | Phase::Pending | Phase::Leased(_) | Phase::Ended(_) => {}
             }
         }
     }

@@ -8,6 +8,7 @@
 mod array;
 mod attempt_records;
 mod failures;
+mod gang;
 mod jobs;
 mod moment;
 mod published_keys;
@@ -27,6 +28,7 @@ pub(crate) use self::{
     array::Array,
     attempt_records::{AttemptRecords, Fact},
     failures::{Failures, Group},
+    gang::{Gang, NodeEnd},
     jobs::Jobs,
     moment::Moment,
     published_keys::PublishedKeys,
@@ -163,8 +165,8 @@ pub(crate) struct Extra {
     pub stopped_cause: Cause,
     /// Log time from which its time limits count, if it has any.
     pub released_ms: Option<u64>,
-    /// Derived: the deadlines of the queue and total time limits, as entered in the index.
-    pub armed: [Option<u64>; 2],
+    /// Derived: the job's [`Job::deadlines`], as entered in the index.
+    pub armed: [Option<u64>; 3],
     /// Whether each of the two time limits has expired and been enforced.
     pub fired: [bool; 2],
     /// The cost of the job's attempts on machines with a known price, in billionths of the currency unit.
@@ -179,6 +181,8 @@ pub(crate) struct Extra {
     pub overwriting: Option<[u32; 2]>,
     /// Derived: the keys among `outputs`; empty for a job of one task.
     pub keys: PublishedKeys,
+    /// The current attempt of a multi-node job.
+    pub gang: Option<Arc<Gang>>,
 }
 
 /// One dependency.
@@ -282,13 +286,16 @@ impl Job {
         }
     }
 
-    /// The log time at which its `queue_time_limit` and its `total_time_limit` are over, as far as they still matter.
-    pub fn deadlines(&self) -> [Option<u64>; 2] {
-        let Some((extra, since)) = self.extra.as_deref().and_then(|extra| Some((extra, extra.released_ms?))) else {
-            return [None; 2];
+    /// The log times at which its `queue_time_limit`, its `total_time_limit` and the wait for its nodes are over, as far as
+    /// they still matter.
+    pub fn deadlines(&self) -> [Option<u64>; 3] {
+        let Some(extra) = self.extra.as_deref() else { return [None; 3] };
+        let due = |at: usize, limit_ms: u64| {
+            let since = extra.released_ms.filter(|_| limit_ms > 0 && !extra.fired[at] && !self.ended())?;
+            Some(since.saturating_add(limit_ms))
         };
-        let limits = [self.terms.queue_time_limit_ms, self.terms.total_time_limit_ms];
-        [0, 1].map(|at| (limits[at] > 0 && !extra.fired[at] && !self.ended()).then(|| since.saturating_add(limits[at])))
+        let barrier = extra.gang.as_deref().and_then(Gang::deadline);
+        [due(0, self.terms.queue_time_limit_ms), due(1, self.terms.total_time_limit_ms), barrier]
     }
 
     pub fn extra_mut(&mut self) -> &mut Extra {
@@ -345,7 +352,7 @@ impl Job {
 
     /// Whether the job belongs in the ready index. (Tasks whose memory has grown are indexed separately.)
     pub fn ready(&self) -> bool {
-        self.counts.pending > 0 && self.startable()
+        self.counts.pending >= self.terms.nodes().max(1) && self.startable()
     }
 
     /// The number of a task's latest attempt; 0: none yet.
@@ -375,6 +382,13 @@ impl Job {
 
     pub fn facts(&self, ordinal: u32) -> Vec<Fact> {
         self.tasks.facts(ordinal, self.created_ms)
+    }
+
+    /// The node whose end made a multi-node job fail.
+    pub fn failed_node(&self) -> Option<u32> {
+        let has_failed = self.terms.nodes() > 0 && self.state() == JobState::Failed;
+        let rank = *self.failures().filter(|_| has_failed)?.decisive()?.1.ordinals.first()?;
+        self.newest_fact(rank).map(|_| rank)
     }
 
     /// The exit code that dependencies on this job are checked against.

@@ -141,6 +141,13 @@ pub enum Event {
         /// The attempt's resources, if they differ from the job's first choice.
         resources: Option<proto::v1::Resources>,
     },
+    /// All nodes of a multi-node job are ready, so a session is to start its node.
+    NodeStarts {
+        /// The session that holds the lease.
+        session: u64,
+        /// The attempt.
+        key: AttemptKey,
+    },
     /// The process of an attempt is known to run.
     AttemptStarted {
         /// The session that runs the attempt.

@@ -8,6 +8,7 @@
 
 mod ahead;
 mod backfill;
+mod gangs;
 mod lanes;
 mod locality;
 mod machines;
@@ -22,7 +23,8 @@ use std::{
 
 use proto::{
     internal::{
-        GrantRun, OpenSession, OrdinalRange, assign_publications::Assignment, reserve::Reservation as Reserved,
+        GrantGang, GrantRun, OpenSession, OrdinalRange, ReserveGang, assign_publications::Assignment,
+        reserve::Reservation as Reserved,
     },
     v1::AttemptKey,
 };
@@ -31,6 +33,7 @@ pub(crate) use self::lanes::rank_of;
 pub use self::locality::{Holders, Locality};
 pub use self::machines::{Deferred, Demand};
 use self::{
+    gangs::{Gangs, Turn},
     lanes::{Head, Lane},
     spread::Spread,
     worker::{Tenure, Worker},
@@ -59,6 +62,10 @@ pub struct Cursor {
 pub struct Plan {
     /// At most [`limits::GRANTS_IN_AN_ENTRY`] tasks.
     pub grants: Vec<GrantRun>,
+    /// Multi-node jobs to start. They are to be proposed before `grants`.
+    pub gangs: Vec<GrantGang>,
+    /// Reservations of pools to make, change or release.
+    pub gang_reservations: Vec<ReserveGang>,
     /// Publications whose session ended, and who is to complete them.
     pub publications: Vec<Assignment>,
     /// Reservations to make or release, for jobs that fit nowhere.
@@ -109,6 +116,8 @@ fn run<'s>(mut planner: Planner<'s>, heard: &BTreeSet<u64>, joining: &'s [Worker
     }
     Plan {
         reservations: planner.new_reservations(),
+        gang_reservations: planner.gang_reservation_changes(),
+        gangs: planner.gangs.grants,
         grants: planner.grants,
         publications,
         finished: cursor.is_none(),
@@ -140,6 +149,7 @@ struct Planner<'s> {
     reservations: Vec<Reserved>,
     /// Whether any worker may have a reservation; while false, the search for one is skipped.
     keeps_room: bool,
+    gangs: Gangs<'s>,
     steps: usize,
     tasks: usize,
     grants: Vec<GrantRun>,
@@ -179,6 +189,7 @@ impl<'s> Planner<'s> {
             unpassable: BTreeSet::new(),
             reservations: Vec::new(),
             keeps_room: false,
+            gangs: Gangs::default(),
             steps: budget,
             tasks: limits::GRANTS_IN_AN_ENTRY,
             grants: Vec::new(),
@@ -277,6 +288,16 @@ impl<'s> Planner<'s> {
                 return Served::OutOfBudget;
             }
             self.steps = self.steps.saturating_sub(1);
+            if head.bucket.ask.nodes > 0 {
+                let turn = self.serve_gang(&head);
+                if turn != Turn::Blocked {
+                    lane.push_next(self.state, &head);
+                }
+                if turn == Turn::Started {
+                    return Served::Some;
+                }
+                continue;
+            }
             let wanted = u64::from(self.pending(&head)).min(quota);
             let granted = self.place(&head, wanted);
             let spread = |at: usize| self.spreads.get(&(&*head.bucket.queue, &*head.bucket.ask, at));
@@ -285,6 +306,9 @@ impl<'s> Planner<'s> {
                 self.keep_room(&head);
             }
             let closed = head.bucket.ask.shapes.iter().all(|shape| self.room(head.bucket, shape) == 0);
+            if full && !closed && self.pending(&head) > 0 {
+                self.gangs.passed.push(head.bucket);
+            }
             if !full && !closed {
                 if head.grown.is_none() && self.pending(&head) > 0 && granted > 0 {
                     lane.push(head);
@@ -351,25 +375,30 @@ impl<'s> Planner<'s> {
             }
         }
         if total > 0 {
-            let taken = self.taken.entry(id).or_default();
-            taken.count += total;
-            taken.grown += if head.grown.is_some() { total } else { 0 };
-            taken.next = at;
-            let (load, _) = self.loads.get_mut(&*head.bucket.queue).expect("every queue has a load");
-            let shape = &head.bucket.ask.shapes[alternative];
-            (0..total).for_each(|_| load.lease(shape, ahead));
-            if let Some(owner) = head.bucket.owner.as_deref() {
-                let queue = self.state.queues.get(&head.bucket.queue).expect("a bucket's queue exists");
-                let load = self.owners.entry((&*head.bucket.queue, owner)).or_insert_with(|| queue.load_of(owner));
-                (0..total).for_each(|_| load.lease(shape, ahead));
-            }
-            for (name, each) in &head.bucket.ask.licenses {
-                *self.licenses.entry(name).or_default() += u64::from(*each) * u64::from(total);
-            }
-            self.tasks = self.tasks.saturating_sub(total as usize);
-            self.steps = self.steps.saturating_sub(total as usize);
+            self.count_grants(head, total, alternative, ahead);
+            self.taken.entry(id).or_default().next = at;
         }
         u64::from(total)
+    }
+
+    /// Adds `total` granted tasks of a head to the plan's loads, licenses and budget.
+    fn count_grants(&mut self, head: &Head<'s>, total: u32, alternative: usize, ahead: bool) {
+        let taken = self.taken.entry(head.turn.1).or_default();
+        taken.count += total;
+        taken.grown += if head.grown.is_some() { total } else { 0 };
+        let (load, _) = self.loads.get_mut(&*head.bucket.queue).expect("every queue has a load");
+        let shape = &head.bucket.ask.shapes[alternative];
+        (0..total).for_each(|_| load.lease(shape, ahead));
+        if let Some(owner) = head.bucket.owner.as_deref() {
+            let queue = self.state.queues.get(&head.bucket.queue).expect("a bucket's queue exists");
+            let load = self.owners.entry((&*head.bucket.queue, owner)).or_insert_with(|| queue.load_of(owner));
+            (0..total).for_each(|_| load.lease(shape, ahead));
+        }
+        for (name, each) in &head.bucket.ask.licenses {
+            *self.licenses.entry(name).or_default() += u64::from(*each) * u64::from(total);
+        }
+        self.tasks = self.tasks.saturating_sub(total as usize);
+        self.steps = self.steps.saturating_sub(total as usize);
     }
 }
 

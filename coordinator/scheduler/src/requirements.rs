@@ -21,6 +21,8 @@ pub(crate) struct Requirements {
     /// The time limit of each attempt; 0 means none.
     pub time_limit_ms: u64,
     pub has_outputs: bool,
+    /// The number of nodes of a multi-node job, which start all at once; 0 for any other job.
+    pub nodes: u32,
     /// The job's queue, which matters because some workers serve only one queue.
     pub queue: Box<str>,
 }

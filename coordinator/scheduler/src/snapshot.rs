@@ -6,6 +6,7 @@ mod decode;
 mod digest;
 mod encode;
 mod evidence;
+mod gangs;
 mod history;
 mod records;
 

@@ -6,7 +6,7 @@ use imbl::{OrdMap, Vector};
 use proto::internal::{Command, Entry, command};
 
 use crate::{
-    Applied, Feature, Outcome, Rejection,
+    Applied, Feature, GangReservation, Outcome, Rejection,
     access::Access,
     apply::Step,
     blobs::Blobs,
@@ -50,6 +50,8 @@ pub struct State {
     pub(crate) pools: OrdMap<Arc<str>, Pool>,
     /// Deleted pools with stops that are still to be confirmed. Users don't see them.
     pub(crate) deleted_pools: OrdMap<Arc<str>, Pool>,
+    /// The reservations for multi-node jobs, by pool, whether or not that pool starts its own machines.
+    pub(crate) gang_reservations: OrdMap<Arc<str>, GangReservation>,
     /// Number of the next machine of a pool.
     pub(crate) next_machine: u64,
     pub(crate) access: Access,
@@ -81,6 +83,7 @@ impl State {
             licenses: Licenses::default(),
             pools: OrdMap::new(),
             deleted_pools: OrdMap::new(),
+            gang_reservations: OrdMap::new(),
             next_machine: 1,
             access: Access::default(),
             requests: Requests::default(),

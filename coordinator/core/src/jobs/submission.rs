@@ -1,5 +1,6 @@
 //! Converts a submitter's `JobSpec` to the scheduler's `JobSubmission`, and back.
 
+mod gang;
 mod image;
 mod path;
 mod project;
@@ -169,7 +170,7 @@ pub(crate) fn read(
     let after = std::mem::take(&mut spec.after);
     let hold = std::mem::take(&mut spec.hold);
     let blobs = blobs(&spec);
-    let submission = JobSubmission {
+    let mut submission = JobSubmission {
         name: spec.name.clone(),
         queue: spec.queue.clone(),
         labels: spec.labels.clone(),
@@ -210,8 +211,9 @@ pub(crate) fn read(
         queue_time_limit_ms,
         total_time_limit_ms,
         retry_rules: retry.rules,
-        spec: Bytes::new(),
+        ..JobSubmission::default()
     };
+    gang::read(&spec, &mut submission)?;
     let spec = spec.encode_to_vec();
     if spec.len() > limits::SPEC_BYTES {
         return Err(too_large(spec.len()));

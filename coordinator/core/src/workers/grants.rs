@@ -134,6 +134,8 @@ impl SentSpecs {
 pub(crate) struct InstructionBatch {
     grants: Vec<(AttemptKey, bool, Option<Resources>)>,
     kills: Vec<(AttemptKey, Cause)>,
+    /// Attempts that are to start if they are nodes of a multi-node job whose nodes are all ready.
+    starts: Vec<AttemptKey>,
     publications: Vec<(AttemptKey, Manifest)>,
     /// The current time limits, in milliseconds, of jobs whose attempts the session may hold.
     time_limits: BTreeMap<u64, u64>,
@@ -152,6 +154,7 @@ pub(crate) fn sheets(state: &State, events: &[Event]) -> BTreeMap<u64, Instructi
                     sheets.entry(session).or_default().time_limits.insert(*job, *time_limit_ms);
                 }
             }
+            Event::NodeStarts { session, key } => sheets.entry(*session).or_default().starts.push(*key),
             Event::KillAsked { session, key, cause } => {
                 sheets.entry(*session).or_default().kills.push((*key, *cause));
             }
@@ -174,6 +177,9 @@ impl InstructionBatch {
         let [held, publishing] =
             [&back.held, &back.publishing].map(|keys| keys.iter().map(place).collect::<BTreeSet<_>>());
         for instruction in state.instructions_of(back.session) {
+            if let Instruction::Grant { key, .. } = &instruction {
+                sheet.starts.push(*key);
+            }
             match instruction {
                 Instruction::Grant { key, ahead, resources, .. } if !held.contains(&place(&key)) => {
                     sheet.grants.push((key, ahead, resources));
@@ -234,6 +240,14 @@ impl Specs {
             // The worker changes its cached spec too, so a later return to the former limit must be sent again.
             sent.sent.entry(*job).and_modify(|(_, known)| *known = *limit);
         }
+        for start in sheet.starts.iter().filter_map(|key| context.state().start_of_node(key)) {
+            if bytes >= limits::INSTRUCTION_BYTES {
+                full.push(std::mem::replace(&mut instructions, Instructions { index, ..Instructions::default() }));
+                bytes = 0;
+            }
+            bytes += start.encoded_len();
+            instructions.starts.push(start);
+        }
         for (key, cause) in &sheet.kills {
             instructions.kills.push(Kill { attempt: Some(*key), cause: *cause as i32 });
         }
@@ -246,7 +260,9 @@ impl Specs {
             bytes += manifest.encoded_len();
             let manifest = Some(manifest.clone());
             let spec = self.of(context.state(), key.job_id).and_then(|spec| spec.job.spec.as_ref());
-            let has_checkpoint = spec.is_some_and(|spec| spec.checkpoint.is_some());
+            // The nodes of a multi-node job share node 0's checkpoint.
+            let has_checkpoint =
+                spec.is_some_and(|spec| spec.checkpoint.is_some() && (spec.nodes == 0 || key.ordinal == 0));
             instructions.publications.push(Publish { attempt: Some(*key), manifest, task_index, has_checkpoint });
         }
         for instructions in full {
@@ -254,6 +270,7 @@ impl Specs {
         }
         let empty = instructions.grants.is_empty()
             && instructions.kills.is_empty()
+            && instructions.starts.is_empty()
             && instructions.publications.is_empty()
             && instructions.time_limits.is_empty();
         if empty {

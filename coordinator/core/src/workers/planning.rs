@@ -114,8 +114,14 @@ impl Planning {
         }
         self.begin();
         let plan = caches.plan(context.state(), heard, &self.cursor, limits::PLAN_STEPS);
-        let proposes = !plan.grants.is_empty() || !plan.publications.is_empty();
+        let proposes = !plan.grants.is_empty() || !plan.gangs.is_empty() || !plan.publications.is_empty();
         self.planned(plan.cursor, plan.finished, proposes);
+        self.granted_tasks += plan.gangs.iter().map(|gang| gang.sessions.len() as u64).sum::<u64>();
+        let gangs = plan.gangs.into_iter().map(Command::GrantGang);
+        for command in gangs.chain(plan.gang_reservations.into_iter().map(Command::ReserveGang)) {
+            self.flying += 1;
+            context.propose_urgent(command, Waiter::Plan);
+        }
         if !plan.grants.is_empty() {
             self.just_granted = true;
             self.propose_grants(context, plan.grants, Context::propose_urgent);

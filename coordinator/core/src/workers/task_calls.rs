@@ -94,6 +94,14 @@ pub(crate) fn submitter_of(state: &State, worker: &Caller, key: &AttemptKey) -> 
     Ok(caller)
 }
 
+/// Whether a node of a multi-node job asks to run a command beside a node of its own attempt, as `mpirun` and `srun`
+/// do. This is the only command that a task may run in a task.
+pub(crate) fn enters_own_job(state: &State, asker: &Asker, request: &Request) -> bool {
+    let (Some(node), Request::ExecTask(asked)) = (asker.parent, request) else { return false };
+    // The caller holds its lease, so its attempt is the latest of all nodes.
+    asked.job_id == node.job_id && [0, node.attempt].contains(&asked.attempt) && state.nodes_of(node.job_id) > 0
+}
+
 fn nothing_asked() -> Refusal {
     refusal::invalid("request", "a call of a release that this coordinator doesn't know", "upgrade it")
 }

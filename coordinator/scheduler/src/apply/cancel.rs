@@ -27,7 +27,9 @@ pub(super) struct Stopped {
 impl State {
     pub(crate) fn admit_cancel(&self, cancel: &CancelTasks) -> Result<(), Rejection> {
         match self.jobs.get(cancel.job_id) {
-            Some(job) => admit_selection(job, &cancel.tasks),
+            Some(job) => {
+                admit_selection(job, &cancel.tasks).and_then(|()| job.admit_all_nodes(&cancel.tasks, "cancel"))
+            }
             None if self.jobs.gone(cancel.job_id).is_some() => Ok(()),
             None => Err(Rejection::job_not_found("job_id", cancel.job_id)),
         }
@@ -120,6 +122,9 @@ impl Step<'_> {
 
     /// Stops the tasks of a job that lie in these spans.
     pub(super) fn stop(&mut self, id: u64, spans: &[Span]) -> Stopped {
+        if let Some(count) = self.stop_gang(id, Cause::Cancelled) {
+            return Stopped { count, publishing: 0, asked_before: u32::from(count == 0) };
+        }
         let mut stopped = Stopped::default();
         for span in spans {
             let before = self.state.before_ends(id);
@@ -157,6 +162,7 @@ impl Step<'_> {
                     stopped.count += 1;
                 }
                 Phase::Publishing(_) => stopped.publishing += 1,
+                Phase::Ended(_) => unreachable!("the nodes of an attempt are stopped together"),
                 Phase::Backoff { until_ms } => {
                     indexes.timers.remove(&(*until_ms, id, ordinal));
                     job.records.remove(&ordinal);

@@ -72,7 +72,7 @@ impl Step<'_> {
                     continue;
                 }
                 // The task has succeeded, and only its outputs remain to be published.
-                Phase::Publishing(_) => continue,
+                Phase::Publishing(_) | Phase::Ended(_) => continue,
                 Phase::Backoff { until_ms } => {
                     indexes.timers.remove(&(*until_ms, id, *ordinal));
                     job.counts.backoff -= 1;

@@ -44,7 +44,9 @@ fn budget_of(rules: &[Rule], cause: Cause, exit_code: i32) -> Budget {
         Cause::ExitCode | Cause::Signal | Cause::OutOfMemory | Cause::TimeLimit if named() => Budget::Own,
         Cause::ExitCode | Cause::Signal | Cause::OutOfMemory | Cause::TimeLimit => Budget::None,
         // Staging that can't succeed, as with a missing key, comes with `retryable` false.
-        Cause::WorkerLost | Cause::SpotReclaimed | Cause::StageIn | Cause::StageOut => Budget::Infrastructure,
+        Cause::WorkerLost | Cause::SpotReclaimed | Cause::StageIn | Cause::StageOut | Cause::Gang => {
+            Budget::Infrastructure
+        }
         Cause::CommandNotFound
         | Cause::CommandNotExecutable
         | Cause::Infeasible

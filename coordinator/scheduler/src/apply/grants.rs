@@ -29,6 +29,9 @@ impl Step<'_> {
     pub fn grant(&mut self, grants: &GrantTasks) -> Outcome {
         let mut granted = 0;
         for run in &grants.runs {
+            if self.state.nodes_of(run.job_id) > 0 {
+                continue;
+            }
             granted += self.grant_run(run);
             if granted > 0 {
                 // A job at its `max_running`, or without queued tasks, leaves the ready index before the next run.
@@ -38,7 +41,7 @@ impl Step<'_> {
         Outcome::Count(granted)
     }
 
-    fn grant_run(&mut self, run: &GrantRun) -> u32 {
+    pub(super) fn grant_run(&mut self, run: &GrantRun) -> u32 {
         let Some(range) = &run.tasks else { return 0 };
         let held_up =
             |job: &Job| job.terms.ask.has_outputs && self.state.too_many_unpublished(&job.terms.owner).is_some();

@@ -100,6 +100,8 @@ impl Step<'_> {
         let Some(publication) = self.take_publication(session, key) else { return false };
         let detail = cut(detail, limits::DETAIL_BYTES).into();
         let fact = Fact { cause: Cause::StageOut, exit_code: 0, detail, place: TaskPhase::Failed, ..publication.fact };
+        // Other nodes may have published already, and their outputs must not be mixed with another attempt's.
+        let retryable = retryable && self.state.nodes_of(key.job_id) == 0;
         self.conclude(Ending { key: *key, fact, killed: None, retryable, manifest: None });
         true
     }

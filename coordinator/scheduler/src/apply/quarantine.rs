@@ -34,6 +34,7 @@ fn speaks_against_the_worker(cause: Cause) -> bool {
         | Cause::Infeasible
         | Cause::Cancelled
         | Cause::Dependency
+        | Cause::Gang
         | Cause::Unspecified => false,
     }
 }

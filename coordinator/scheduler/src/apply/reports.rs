@@ -51,7 +51,8 @@ impl State {
                     let ran_it = publication.fact.session == session;
                     return if assigned || ran_it { Verdict::Accepted } else { Verdict::Fenced };
                 }
-                Phase::Leased(_) | Phase::Pending | Phase::Backoff { .. } => {}
+                Phase::Ended(end) if end.fact.session == session => return Verdict::Accepted,
+                Phase::Leased(_) | Phase::Pending | Phase::Backoff { .. } | Phase::Ended(_) => {}
             }
         }
         let outputs = job.extra.as_deref().and_then(|extra| extra.outputs.get(&key.ordinal));
@@ -99,6 +100,7 @@ impl Step<'_> {
         match &item.item {
             None => false,
             Some(Item::Started(started)) => self.started(session, key, started.start_time_ms, &started.image_digest),
+            Some(Item::Ready(ready)) => self.node_ready(session, key, ready),
             Some(Item::Returned(_)) => self.returned(session, key),
             Some(Item::Ended(ended)) => self.ended(session, key, ended),
             Some(Item::Published(published)) => self.published(session, key, &published.etags),
@@ -174,10 +176,12 @@ impl Step<'_> {
             session.sated = true;
         }
         self.events.push(Event::AttemptReturned { session: session_id, key: *key });
-        if let Some(kill) = lease.kill {
-            let ended = Ended { cause: kill.cause as i32, ..Ended::default() };
+        let (killed, is_node) = (lease.kill.map(|kill| kill.cause), self.state.nodes_of(key.job_id) > 0);
+        // A node can't be queued again without the others, so its return counts as the loss of its worker.
+        if let Some(cause) = killed.or(is_node.then_some(Cause::WorkerLost)) {
+            let ended = Ended { cause: cause as i32, ..Ended::default() };
             let fact = fact_of(&lease, key, &ended, self.state.wall_ms);
-            self.conclude(Ending { key: *key, fact, killed: Some(kill.cause), retryable: false, manifest: None });
+            self.end_attempt(Ending { key: *key, fact, killed, retryable: is_node, manifest: None });
             return true;
         }
         let State { jobs, indexes, .. } = &mut *self.state;
@@ -206,10 +210,11 @@ impl Step<'_> {
         let killed = lease.kill.map(|kill| kill.cause);
         let requeues =
             self.state.jobs.get(key.job_id).is_some_and(|job| job.terms.requeues(fact.cause, fact.exit_code));
-        if killed.is_none() && !requeues {
+        // A node's failure says nothing about its worker, since any other node may have caused it.
+        if killed.is_none() && !requeues && self.state.nodes_of(key.job_id) == 0 {
             self.note_health(session_id, key, &fact, good);
         }
-        self.conclude(Ending {
+        self.end_attempt(Ending {
             key: *key,
             fact,
             killed,

@@ -32,6 +32,7 @@ impl State {
                 .hint("submit it again; `millgrid cluster history` shows how long ended jobs can be retried")
         })?;
         admit_selection(job, &retry.tasks)?;
+        job.admit_all_nodes(&retry.tasks, "retry")?;
         if let Some(asked) = &retry.resources {
             admit_resources(&Resources::from(replaced(job.terms.shape(), asked)))?;
         }
@@ -44,7 +45,7 @@ impl State {
             let message = format!("outputs of job {id} are being published: those tasks can't be retried now");
             return Err(Rejection::conflict("PUBLISHING", message).hint("retry when it has ended, or name other tasks"));
         }
-        let count: u64 = places(retry.failed_only)
+        let count: u64 = places(is_failed_only(job, retry))
             .iter()
             .flat_map(|place| spans.iter().map(move |span| u64::from(job.tasks.count_of(span, *place))))
             .sum();
@@ -106,6 +107,11 @@ impl State {
     }
 }
 
+/// Whether a retry leaves out the tasks that didn't fail. A multi-node job with a failed node needs all its nodes again.
+fn is_failed_only(job: &Job, retry: &RetryTasks) -> bool {
+    retry.failed_only && (job.terms.nodes() == 0 || job.counts.failed == 0)
+}
+
 fn places(failed_only: bool) -> &'static [TaskPhase] {
     if failed_only { &[TaskPhase::Failed] } else { &TaskPhase::ENDS }
 }
@@ -141,7 +147,7 @@ impl Step<'_> {
         forget_failures(job, &spans);
         let by_task = job.after().iter().any(Edge::is_by_task);
         let to = if by_task { TaskPhase::Blocked } else { TaskPhase::Pending };
-        for place in places(retry.failed_only) {
+        for place in places(is_failed_only(job, retry)) {
             for span in &spans {
                 let moved = job.tasks.shift_span(span, *place, to);
                 *job.counts.ended_mut(*place) -= moved;

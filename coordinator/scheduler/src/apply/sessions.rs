@@ -203,7 +203,7 @@ impl Step<'_> {
             let mut fact = fact_of(&lease, &key, &lost, self.state.wall_ms);
             fact.detail = detail.clone();
             self.charge(&session.about, job_id, &lease, &fact);
-            self.conclude(Ending {
+            self.end_attempt(Ending {
                 key,
                 fact,
                 killed: lease.kill.map(|kill| kill.cause),
@@ -283,6 +283,9 @@ impl Step<'_> {
                 silent: session.silent_since_ms.is_some(),
                 draining: true,
             });
+        }
+        if drain.session != 0 {
+            self.stop_gangs_on(id);
         }
         Outcome::Worker(drain.worker.clone())
     }

@@ -19,6 +19,10 @@ impl State {
             let message = format!("job {} has ended and can't be changed", set.job_id);
             return Err(Rejection::conflict("JOB_ENDED", message));
         }
+        if self.nodes_of(set.job_id) > 0 && set.max_running.max(set.max_failures) > Some(0) {
+            let field = if set.max_running > Some(0) { "max_running" } else { "max_failures" };
+            return Err(Rejection::invalid(field, "the nodes of a multi-node job start and stop together"));
+        }
         set.priority.map_or(Ok(()), |priority| Rejection::within("priority", priority, limits::PRIORITY))?;
         let limits = [
             ("time_limit", set.time_limit_ms),

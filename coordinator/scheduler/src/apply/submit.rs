@@ -58,7 +58,7 @@ impl State {
         let mut by_queue: BTreeMap<&str, u64> = BTreeMap::new();
         let mut sizes = Vec::with_capacity(count);
         for job in jobs {
-            let tasks_of_job = self.admit_job(job, &sizes)?;
+            let tasks_of_job = self.admit_job(owner, job, &sizes)?;
             sizes.push(tasks_of_job);
             tasks += tasks_of_job;
             spec_bytes += job.spec.len() as u64;
@@ -122,7 +122,7 @@ impl State {
     }
 
     /// Validates one job and returns its number of tasks. `sizes` has the task counts of the submit's earlier jobs.
-    fn admit_job(&self, job: &JobSubmission, sizes: &[u64]) -> Result<u64, Rejection> {
+    fn admit_job(&self, owner: &str, job: &JobSubmission, sizes: &[u64]) -> Result<u64, Rejection> {
         if job.spec.len() > limits::SPEC_BYTES {
             let message = format!("the spec has {} bytes, {} at most", job.spec.len(), limits::SPEC_BYTES);
             return Err(Rejection::invalid("spec", message).hint("put large values into blobs or on S3"));
@@ -136,10 +136,11 @@ impl State {
         admit_labels(&job.labels)?;
         Rejection::within("priority", job.priority, limits::PRIORITY)?;
         self.admit_needs(job)?;
+        self.admit_gang(owner, queue_of(job), job)?;
         // The effort of comparing the ranges was bounded before the command was proposed.
         let tasks = ranges::validate_within(&mut Effort::unbounded(), &job.ranges)
             .map_err(|why| Rejection::invalid("array.ranges", why.to_string()))?;
-        if !job.is_array && (tasks != 1 || job.ranges[0].first != 0) {
+        if !job.is_array && job.nodes == 0 && (tasks != 1 || job.ranges[0].first != 0) {
             return Err(Rejection::invalid("array.ranges", "a job that isn't an array has the index 0 alone"));
         }
         self.admit_dependencies(job, tasks, sizes)?;
@@ -344,7 +345,7 @@ impl Step<'_> {
             true => (TaskPhase::Blocked, Counts { blocked: count, ..Counts::default() }),
             false => (TaskPhase::Pending, Counts { pending: count, ..Counts::default() }),
         };
-        let ranges = asked.is_array.then(|| Array::new(asked.ranges.clone()));
+        let ranges = (asked.is_array || asked.nodes > 0).then(|| Array::new(asked.ranges.clone()));
         let extra = (ranges.is_some() || !edges.is_empty() || !blobs.is_empty())
             .then(|| Box::new(Extra { ranges, after: edges, blobs, ..Extra::default() }));
         let id = state.jobs.len() + 1;

@@ -110,7 +110,7 @@ fn reason_text(reason: &Reason) -> String {
 }
 
 /// Describes an end: its cause, exit code or signal, and detail.
-pub(super) fn describe_end(cause: Cause, exit_code: Option<i32>, signal: i32, detail: &str) -> String {
+pub(crate) fn describe_end(cause: Cause, exit_code: Option<i32>, signal: i32, detail: &str) -> String {
     let what = match cause {
         Cause::ExitCode => format!("exit code {}", exit_code.unwrap_or_default()),
         Cause::Signal => format!("signal {signal}"),
@@ -126,6 +126,7 @@ pub(super) fn describe_end(cause: Cause, exit_code: Option<i32>, signal: i32, de
         | Cause::CommandNotExecutable
         | Cause::Infeasible
         | Cause::Cancelled
+        | Cause::Gang
         | Cause::Dependency => cause.as_str_name().trim_start_matches("CAUSE_").to_lowercase(),
     };
     if detail.is_empty() { what } else { format!("{what} ({detail})") }

@@ -41,6 +41,7 @@ pub(crate) fn grid_is_to_blame(cause: Cause) -> bool {
         | Cause::OutOfMemory
         | Cause::TimeLimit
         | Cause::CommandNotFound
+        | Cause::Gang
         | Cause::CommandNotExecutable => false,
     }
 }
@@ -62,6 +63,7 @@ fn shell_code(cause: Cause, exit_code: i32, signal: i32) -> i32 {
         | Cause::Infeasible
         | Cause::Dependency
         | Cause::Cancelled
+        | Cause::Gang
         | Cause::Unspecified => 125,
     }
 }
@@ -119,14 +121,19 @@ impl Failures {
         }
     }
 
-    /// The cause, exit code and signal that represent the job: a task's own failure outranks the grid's, then the
-    /// highest shell code wins.
-    pub fn verdict(&self) -> (Cause, Option<i32>, i32) {
-        let decisive = self.groups.keys().max_by_key(|(cause, exit_code, signal)| {
+    /// The group that represents the job: a task's own failure outranks the grid's, then the highest shell code wins.
+    /// Nodes that were stopped because of another come last.
+    pub fn decisive(&self) -> Option<(&Kind, &Group)> {
+        self.groups.iter().max_by_key(|((cause, exit_code, signal), _)| {
             let cause = Cause::try_from(*cause).unwrap_or_default();
-            (!grid_is_to_blame(cause), shell_code(cause, *exit_code, *signal), std::cmp::Reverse(cause as i32))
-        });
-        let Some((cause, exit_code, signal)) = decisive else { return (Cause::Unspecified, None, 0) };
+            let code = shell_code(cause, *exit_code, *signal);
+            (cause != Cause::Gang, !grid_is_to_blame(cause), code, std::cmp::Reverse(cause as i32))
+        })
+    }
+
+    /// The cause, exit code and signal that represent the job.
+    pub fn verdict(&self) -> (Cause, Option<i32>, i32) {
+        let Some(((cause, exit_code, signal), _)) = self.decisive() else { return (Cause::Unspecified, None, 0) };
         let cause = Cause::try_from(*cause).unwrap_or_default();
         (cause, (cause == Cause::ExitCode).then_some(*exit_code), *signal)
     }

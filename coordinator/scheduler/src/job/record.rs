@@ -8,7 +8,7 @@ use proto::{
     v1::{Cause, Manifest},
 };
 
-use super::Fact;
+use super::{Fact, NodeEnd};
 use crate::shape::Shape;
 
 #[derive(Debug, Clone)]
@@ -41,6 +41,8 @@ pub(crate) enum Phase {
     /// The task exited with 0 and its outputs are uploaded but not completed. Shown as running; holds no capacity. Left
     /// by `published` or `publication failed`; outlives the session that is to complete it.
     Publishing(Arc<Publication>),
+    /// A node of a multi-node job has ended, and waits for the other nodes. Shown as running; holds no capacity.
+    Ended(Arc<NodeEnd>),
 }
 
 #[derive(Debug, Clone)]
@@ -94,21 +96,21 @@ impl Record {
     pub fn lease(&self) -> Option<&Lease> {
         match &self.phase {
             Phase::Leased(lease) => Some(lease),
-            Phase::Pending | Phase::Backoff { .. } | Phase::Publishing(_) => None,
+            Phase::Pending | Phase::Backoff { .. } | Phase::Ended(_) | Phase::Publishing(_) => None,
         }
     }
 
     pub fn lease_mut(&mut self) -> Option<&mut Lease> {
         match &mut self.phase {
             Phase::Leased(lease) => Some(lease),
-            Phase::Pending | Phase::Backoff { .. } | Phase::Publishing(_) => None,
+            Phase::Pending | Phase::Backoff { .. } | Phase::Ended(_) | Phase::Publishing(_) => None,
         }
     }
 
     pub fn publication(&self) -> Option<&Publication> {
         match &self.phase {
             Phase::Publishing(publication) => Some(publication),
-            Phase::Pending | Phase::Backoff { .. } | Phase::Leased(_) => None,
+            Phase::Pending | Phase::Backoff { .. } | Phase::Ended(_) | Phase::Leased(_) => None,
         }
     }
 }

@@ -34,6 +34,10 @@ pub(crate) struct JobSettings {
     /// The exit code that asks for another attempt; 0: none.
     pub requeue_exit: u32,
     pub is_array: bool,
+    /// Only node 0 of a multi-node job runs the command, and its success ends the other nodes.
+    pub launches_first: bool,
+    /// The time in which all nodes of a multi-node job must be ready.
+    pub ready_time_ms: u64,
     pub labels: BTreeMap<String, String>,
 }
 
@@ -41,6 +45,11 @@ impl JobSettings {
     /// The first choice of resources for a task.
     pub fn shape(&self) -> &Shape {
         self.ask.shape()
+    }
+
+    /// The number of nodes of a multi-node job; 0 for any other job.
+    pub fn nodes(&self) -> u32 {
+        self.ask.nodes
     }
 
     /// Whether an end interrupts a task's work instead of failing it: the task asked for another attempt, by itself or in
@@ -68,6 +77,9 @@ impl JobSettings {
             has_checkpoint: self.has_checkpoint,
             requeue_exit: self.requeue_exit,
             has_outputs: ask.has_outputs,
+            nodes: ask.nodes,
+            launches_first: self.launches_first,
+            ready_time_ms: self.ready_time_ms,
             is_array: self.is_array,
             labels: self.labels.clone(),
             alternatives: ask.shapes[1..].iter().map(|shape| (*shape).into()).collect(),
@@ -98,6 +110,7 @@ macro_rules! asked {
                     licenses: self.licenses.iter().map(|(name, count)| (name.as_str().into(), *count)).collect(),
                     time_limit_ms: self.time_limit_ms,
                     has_outputs: self.has_outputs,
+                    nodes: self.nodes,
                     queue: if self.queue.is_empty() { crate::queue::DEFAULT } else { &self.queue }.into(),
                 }
             }
@@ -120,6 +133,8 @@ macro_rules! asked {
                     has_checkpoint: self.has_checkpoint,
                     requeue_exit: self.requeue_exit,
                     is_array: self.is_array,
+                    launches_first: self.launches_first,
+                    ready_time_ms: self.ready_time_ms,
                     labels: self.labels.clone(),
                 }
             }

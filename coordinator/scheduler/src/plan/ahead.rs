@@ -33,6 +33,10 @@ impl<'s> Planner<'s> {
                 if open.is_empty() || self.tasks == 0 || self.steps == 0 {
                     return;
                 }
+                // A multi-node job protects its workers by a reservation.
+                if head.bucket.ask.nodes > 0 {
+                    continue;
+                }
                 self.steps = self.steps.saturating_sub(1 + open.len());
                 let ask = &head.bucket.ask;
                 let alone = head.grown.is_some() || ask.shapes.len() > 1 || !ask.licenses.is_empty();

@@ -34,6 +34,7 @@ impl<'s> Planner<'s> {
                 None => self.reservations.push(Reserved { queue: name.to_string(), ..Reserved::default() }),
             }
         }
+        self.take_up_gang_reservations();
     }
 
     fn still_good(&self, queue: &Queue, name: &Arc<str>, id: u64, session: u64) -> Option<(usize, Kept)> {
@@ -69,7 +70,7 @@ impl<'s> Planner<'s> {
     /// Keeps room for a job that fits nowhere, if its queue has none kept yet and some worker could hold it.
     pub(super) fn keep_room(&mut self, head: &Head<'s>) {
         let queue = self.queue(head.bucket);
-        let kept = self.workers.iter().filter_map(|worker| worker.kept.as_ref());
+        let kept = self.workers.iter().filter_map(|worker| self.kept_for_a_task(worker));
         let mine = kept.clone().any(|kept| self.job(kept.job).terms.queue == head.bucket.queue);
         if mine || queue.reservation.is_some() || kept.count() >= KEPT_BY_A_PLAN || self.pending(head) == 0 {
             return;
@@ -95,6 +96,11 @@ impl<'s> Planner<'s> {
         }
     }
 
+    /// A worker's reservation, unless it is part of its pool's reservation for a multi-node job.
+    fn kept_for_a_task<'w>(&self, worker: &'w Worker) -> Option<&'w Kept> {
+        worker.kept.as_ref().filter(|kept| self.state.nodes_of(kept.job) == 0)
+    }
+
     /// The worker on which a task could start first.
     fn soonest(&self, ask: &Requirements, job: u64) -> Option<(usize, Kept)> {
         let mut candidates: Vec<(u64, usize, Shape)> = Vec::new();
@@ -117,7 +123,7 @@ impl<'s> Planner<'s> {
     }
 
     /// The log time at which `shape` will fit on a worker. A task without a time limit counts as ending now.
-    fn start_on(&self, worker: &Worker, shape: &Shape) -> u64 {
+    pub(super) fn start_on(&self, worker: &Worker, shape: &Shape) -> u64 {
         let now_ms = self.state.time_ms;
         let mut free = worker.free;
         let mut ends: Vec<(u64, Shape)> = Vec::new();
@@ -148,7 +154,7 @@ impl<'s> Planner<'s> {
     pub(super) fn new_reservations(&self) -> Vec<Reserved> {
         let mut reservations = self.reservations.clone();
         for worker in &self.workers {
-            let Some(kept) = worker.kept.as_ref().filter(|kept| kept.mattered.get()) else { continue };
+            let Some(kept) = self.kept_for_a_task(worker).filter(|kept| kept.mattered.get()) else { continue };
             let name = &self.job(kept.job).terms.queue;
             let known = self.state.queues.get(name).and_then(|queue| queue.reservation.as_ref());
             if known.is_none_or(|known| known.job != kept.job) {
@@ -161,7 +167,7 @@ impl<'s> Planner<'s> {
 }
 
 /// The part of a worker's capacity that is missing, in thousandths, for the resource that lacks most.
-fn lacking(shape: &Shape, worker: &Worker) -> u64 {
+pub(super) fn lacking(shape: &Shape, worker: &Worker) -> u64 {
     let part = |missing: u64, all: u64| missing.saturating_mul(1000) / all.max(1);
     let (free, all) = (&worker.free, &worker.about.capacity);
     [

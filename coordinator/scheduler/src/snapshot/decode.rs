@@ -19,7 +19,7 @@ use super::{
     records::{hash_of, read_chunk, read_job, read_published, read_record, read_terms},
 };
 use crate::{
-    Feature, NEWEST_RULES, OLDEST_RULES, State,
+    Feature, GangReservation, NEWEST_RULES, OLDEST_RULES, State,
     access::Access,
     job::{Job, JobSettings, Jobs, Phase, Record, Runs, Tombstone},
     licenses::{License, Licenses},
@@ -169,6 +169,7 @@ impl Reader {
         state.indexes.by_owner = by_owner.map(|(name, _)| name.clone()).collect();
         state.pools = header.pools.into_iter().map(pools::read).collect();
         state.deleted_pools = header.deleted_pools.into_iter().map(pools::read).collect();
+        state.gang_reservations = header.gang_reservations.into_iter().map(GangReservation::decode).collect();
         state.last_legacy_job = header.last_legacy_job;
         state.next_machine = header.machines.saturating_add(1);
         state.half_life_ms = header.half_life_ms;
@@ -417,7 +418,7 @@ fn hold(
                 session.holds.publications.insert((id, ordinal));
             }
         }
-        Phase::Pending | Phase::Backoff { .. } => {}
+        Phase::Pending | Phase::Backoff { .. } | Phase::Ended(_) => {}
     }
     Ok(())
 }

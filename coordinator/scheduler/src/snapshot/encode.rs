@@ -12,8 +12,8 @@ use proto::internal::{
 
 use super::{PIECE_BYTES, fact_bytes};
 use crate::{
-    Feature, State,
-    job::{Chunk, Extra, Job, JobSettings, Phase, Published, Record},
+    Feature, GangReservation, State,
+    job::{Chunk, Extra, Gang, Job, JobSettings, Phase, Published, Record},
     licenses::License,
     pools,
     requests::{Answer, Key},
@@ -89,6 +89,7 @@ impl State {
             removed_newest: self.removed_newest().map(|(owner, job)| (owner.to_string(), *job)).collect(),
             pools: self.pools.iter().map(pools::write).collect(),
             deleted_pools: self.deleted_pools.iter().map(pools::write).collect(),
+            gang_reservations: self.gang_reservations.iter().map(GangReservation::encode).collect(),
             machines: self.next_machine - 1,
             last_legacy_job: self.last_legacy_job,
         }
@@ -323,6 +324,7 @@ fn extra_of(extra: &Extra) -> state_jobs::Extra {
         cost_nanos: extra.cost_nanos,
         reused_tasks: extra.reused_tasks,
         reused_job_id: extra.reused_job_id,
+        gang: extra.gang.as_deref().map(Gang::encode),
         overwritten_outputs: extra.overwritten_outputs,
         overwriting_ordinals: extra.overwriting.map_or_else(Vec::new, Vec::from),
     }
@@ -390,6 +392,7 @@ fn record_of(ordinal: u32, record: &Record) -> state_tasks::Record {
             ahead: lease.ahead,
             pinned: lease.pinned.as_deref().map(|shape| (*shape).into()),
         })),
+        Phase::Ended(end) => Some(Out::NodeEnd(end.encode())),
         Phase::Publishing(publication) => Some(Out::Publication(state_tasks::Publication {
             session: publication.assigned.map(|(session, _)| session),
             assigned_index: publication.assigned.map_or(0, |(_, index)| index),

@@ -13,8 +13,8 @@ use super::{Malformed, fact_from};
 use crate::{
     blobs::Hash,
     job::{
-        Array, Asked, AttemptRecords, Chunk, Counts, Edge, Extra, Failures, Group, Indexed, Job, JobSettings, Kill,
-        Lease, Phase, Publication, Published, Record, Runs, TaskPhase, Tasks, Text,
+        Array, Asked, AttemptRecords, Chunk, Counts, Edge, Extra, Failures, Gang, Group, Indexed, Job, JobSettings,
+        Kill, Lease, NodeEnd, Phase, Publication, Published, Record, Runs, TaskPhase, Tasks, Text,
     },
     shape::Shape,
 };
@@ -96,7 +96,8 @@ fn read_extra(extra: state_jobs::Extra) -> Result<Extra, Malformed> {
         stopped_ms: extra.stopped_ms,
         stopped_cause: Cause::try_from(extra.stopped_cause).unwrap_or_default(),
         released_ms: extra.released_ms,
-        armed: [None; 2],
+        armed: [None; 3],
+        gang: extra.gang.map(Gang::decode),
         keys: Default::default(),
         fired: [extra.fired_limits & 1 != 0, extra.fired_limits & 2 != 0],
         cost_nanos: extra.cost_nanos,
@@ -149,6 +150,7 @@ pub(super) fn read_record(record: state_tasks::Record) -> Result<Record, Malform
             ahead: lease.ahead,
             pinned: lease.pinned.as_ref().map(|shape| Box::new(Shape::from(shape))),
         }),
+        Some(In::NodeEnd(end)) => Phase::Ended(NodeEnd::decode(&end)?),
         Some(In::Publication(publication)) => Phase::Publishing(Arc::new(Publication {
             assigned: publication.session.map(|session| (session, publication.assigned_index)),
             fact: fact_from(&publication.fact).ok_or(Malformed("a fact that can't be read"))?,

@@ -171,7 +171,7 @@ impl State {
                     let manifest = Manifest::decode(publication.manifest.clone()).expect("this state encoded it");
                     instructions.push(Instruction::Publish { key, manifest, index });
                 }
-                Phase::Pending | Phase::Backoff { .. } => {}
+                Phase::Pending | Phase::Backoff { .. } | Phase::Ended(_) => {}
             }
         }
         instructions
@@ -194,7 +194,7 @@ impl State {
             && match &record.phase {
                 Phase::Leased(lease) => lease.session == session,
                 Phase::Publishing(publication) => publication.assigned.is_some_and(|(assigned, _)| assigned == session),
-                Phase::Pending | Phase::Backoff { .. } => false,
+                Phase::Pending | Phase::Backoff { .. } | Phase::Ended(_) => false,
             }
     }
 

@@ -223,6 +223,8 @@ fn view_of(id: u64, job: &Job) -> v1::Job {
         overwritten_outputs: job.extra.as_deref().map_or(0, |extra| extra.overwritten_outputs),
         overwriting_indexes: overwriting.into_iter().flatten().filter_map(|ordinal| job.index_of(ordinal)).collect(),
         publishing: u64::from(counts.publishing),
+        nodes: terms.nodes(),
+        failed_node: job.failed_node(),
         parent: None,
     }
 }

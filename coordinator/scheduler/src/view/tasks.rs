@@ -122,6 +122,7 @@ impl State {
                 })
             }
             Some(Phase::Publishing(publication)) => Some(of_fact(&publication.fact)),
+            Some(Phase::Ended(end)) => Some(of_fact(&end.fact)),
             Some(Phase::Pending | Phase::Backoff { .. }) | None => {
                 record.facts(ordinal).iter().rev().find(|fact| fact.attempt == attempt).map(of_fact)
             }
@@ -155,6 +156,11 @@ impl State {
                 task.start_time = publication.fact.start_ms.map(timestamp);
                 task.image_digest = publication.fact.image.map(|digest| digest.to_string()).unwrap_or_default();
                 task.publishing = true;
+            }
+            (_, Some(Phase::Ended(end))) => {
+                task.worker = self.worker_of(end.fact.session);
+                task.start_time = end.fact.start_ms.map(timestamp);
+                task.detail = "it has ended, and waits for the other nodes".to_owned();
             }
             (place @ (TaskPhase::Succeeded | TaskPhase::Failed | TaskPhase::Cancelled | TaskPhase::Skipped), _) => {
                 self.describe_end(&mut task, job, ordinal, place);
@@ -243,6 +249,7 @@ impl State {
     fn open_attempt(&self, record: &Record) -> Option<v1::Attempt> {
         match &record.phase {
             Phase::Pending | Phase::Backoff { .. } => None,
+            Phase::Ended(end) => Some(v1::Attempt { state: TaskState::Running as i32, ..self.attempt_of(&end.fact) }),
             Phase::Leased(lease) => Some(self.leased_attempt(record.attempt, lease)),
             Phase::Publishing(publication) => Some(v1::Attempt {
                 state: TaskState::Running as i32,
@@ -297,7 +304,7 @@ pub(crate) fn state_of(job: &Job, ordinal: u32) -> TaskState {
         TaskPhase::Pending | TaskPhase::Blocked => TaskState::Waiting,
         TaskPhase::Active => match job.records.get(&ordinal).map(|record| &record.phase) {
             Some(Phase::Leased(lease)) => lease_state(lease),
-            Some(Phase::Publishing(_)) => TaskState::Running,
+            Some(Phase::Publishing(_) | Phase::Ended(_)) => TaskState::Running,
             Some(Phase::Pending | Phase::Backoff { .. }) | None => TaskState::Queued,
         },
         TaskPhase::Succeeded => TaskState::Succeeded,

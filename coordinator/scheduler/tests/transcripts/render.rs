@@ -117,6 +117,7 @@ fn event(event: &Event) -> Option<String> {
             format!("{} to session {session}{}{}", key(of), if *ahead { " ahead" } else { "" }, with(resources))
         }
         Event::TimeLimitChanged { job, time_limit_ms } => format!("job {job} may take {time_limit_ms} ms"),
+        Event::NodeStarts { session, key: of } => format!("session {session} start {}", key(of)),
         Event::AttemptStarted { key: of, .. } => format!("{} runs", key(of)),
         Event::AttemptReturned { key: of, .. } => format!("{} returned", key(of)),
         Event::AttemptEnded { key: of, cause, exit_code, signal, end, .. } => {

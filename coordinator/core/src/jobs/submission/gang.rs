@@ -1,0 +1,48 @@
+//! The checks of a multi-node job that need its spec. The scheduler checks the rest.
+
+use proto::{
+    internal::{JobSubmission, Refusal},
+    limits,
+    v1::{Constraint, IndexRange, JobSpec, Launch},
+};
+
+use super::duration_ms;
+use crate::refusal::invalid;
+
+/// Adds the terms of a multi-node job to its submission.
+pub(super) fn read(spec: &JobSpec, job: &mut JobSubmission) -> Result<(), Refusal> {
+    if spec.nodes == 0 {
+        let given =
+            [("procs", spec.procs > 0), ("launch", spec.launch != 0), ("ready_time", spec.ready_time.is_some())];
+        return first_of(given).map_or(Ok(()), |field| {
+            Err(invalid(field, "only a multi-node job has this option", "add `--nodes N`, or leave it out"))
+        });
+    }
+    if spec.procs > limits::PROCS {
+        let message = format!("{} processes per node, {} at most", spec.procs, limits::PROCS);
+        return Err(invalid("procs", message, "use more nodes"));
+    }
+    if Launch::try_from(spec.launch).is_err() {
+        return Err(invalid("launch", format!("unknown launch mode {}", spec.launch), "use `each` or `first`"));
+    }
+    let given = [("reuse", spec.reuse || spec.reuse_by_tag), ("fork_server", spec.fork_server.is_some())];
+    if let Some(field) = first_of(given.into_iter().chain([("takes_input", spec.takes_input)])) {
+        return Err(invalid(field, "a multi-node job can't have this option", "leave it out"));
+    }
+    job.nodes = spec.nodes;
+    job.launches_first = spec.launch() == Launch::First;
+    job.ready_time_ms = duration_ms(spec.ready_time.as_ref(), "ready_time")?.unwrap_or(limits::READY_MS);
+    job.ranges = vec![IndexRange { first: 0, last: u64::from(spec.nodes) - 1, step: 1 }];
+    // A session's labels outlast a rollback of its agent, except `archives`, which came with the same release as nodes.
+    for label in [proto::gang::LABEL, proto::archives::LABEL] {
+        let is_on = Constraint { label: label.to_owned(), values: vec!["on".to_owned()], ..Constraint::default() };
+        if !job.constraints.contains(&is_on) {
+            job.constraints.push(is_on);
+        }
+    }
+    Ok(())
+}
+
+fn first_of(given: impl IntoIterator<Item = (&'static str, bool)>) -> Option<&'static str> {
+    given.into_iter().find_map(|(field, is_given)| is_given.then_some(field))
+}

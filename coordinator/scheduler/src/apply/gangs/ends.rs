@@ -1,0 +1,210 @@
+//! The end of a multi-node job's attempt. The first failure stops the other nodes, and nothing is decided until every
+//! node has ended or lost its session. That wait lets a lost node outrank the errors that its loss caused on the others,
+//! and it keeps two attempts from running at once.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use proto::v1::{AttemptKey, Cause};
+
+use crate::{
+    Event, GangReservation, State,
+    apply::{Step, cancel::cut, ends::Ending},
+    explain::describe_end,
+    job::{Fact, Job, JobSettings, Kill, NodeEnd, Phase, Record},
+    limits,
+};
+
+impl Step<'_> {
+    /// Handles the end of a lease: decides on a task at once, and on a node together with the other nodes.
+    pub(in crate::apply) fn end_attempt(&mut self, ending: Ending) {
+        if self.state.nodes_of(ending.key.job_id) == 0 {
+            self.conclude(ending);
+            return;
+        }
+        let Ending { key, fact, killed, retryable, manifest } = ending;
+        let (id, rank) = (key.job_id, key.ordinal);
+        let end = NodeEnd { fact, killed, retryable, manifest };
+        let job = self.state.jobs.get_mut(id).expect("a node is of a job");
+        let (succeeded, finishes_all) = (end.is_success(), rank == 0 && job.terms.launches_first);
+        job.records.get_mut(&rank).expect("a node has a record").phase = Phase::Ended(Arc::new(end));
+        job.counts.running += 1;
+        let is_last = job.records.values().all(|record| record.lease().is_none());
+        self.touch_range(id, rank, 1);
+        if !succeeded {
+            self.fail_gang(id, rank, killed);
+        } else if finishes_all {
+            self.kill_nodes(id, Cause::ExitCode, |_| true);
+        }
+        if is_last {
+            self.decide_gang(id, key.attempt);
+        }
+    }
+
+    /// Stops the attempts that have a node on a machine that is being reclaimed, while node 0 can still save a checkpoint.
+    pub(in crate::apply) fn stop_gangs_on(&mut self, session: u64) {
+        let leases = &self.state.sessions.get(&session).expect("it was looked up").holds.leases;
+        let nodes: Vec<(u64, u32)> = leases.iter().copied().filter(|(id, _)| self.state.nodes_of(*id) > 0).collect();
+        for (id, rank) in nodes {
+            if self.kill_nodes(id, Cause::SpotReclaimed, |other| other == rank) {
+                self.fail_gang(id, rank, None);
+                self.touch(id);
+            }
+        }
+    }
+
+    /// Ends a multi-node job for good once its nodes have stopped. Returns the number of nodes that this concerns, which
+    /// is 0 for a repeat; `None` if the job has no such attempt.
+    pub(in crate::apply) fn stop_gang(&mut self, id: u64, cause: Cause) -> Option<u32> {
+        if self.state.jobs.get(id)?.gang()?.stopped.is_some() {
+            return Some(0);
+        }
+        self.gang_mut(id).stopped = Some(cause);
+        self.kill_nodes(id, cause, |_| true);
+        self.touch(id);
+        Some(self.state.nodes_of(id))
+    }
+
+    /// Stops an attempt because the nodes of these ranks, at least one, can't be started.
+    pub(super) fn fail_unready(&mut self, id: u64, ranks: &[u32]) {
+        self.kill_nodes(id, Cause::StageIn, |rank| ranks.contains(&rank));
+        self.fail_gang(id, ranks[0], None);
+        self.touch(id);
+    }
+
+    fn fail_gang(&mut self, id: u64, rank: u32, killed: Option<Cause>) {
+        if self.gang_mut(id).first_failure.is_some() {
+            return;
+        }
+        self.gang_mut(id).first_failure = Some(rank);
+        self.kill_nodes(id, Cause::Gang, |_| true);
+        if killed != Some(Cause::Preempted) {
+            self.reserve_survivors(id);
+        }
+    }
+
+    /// Asks the selected nodes to stop that weren't asked before. Returns whether there were any.
+    fn kill_nodes(&mut self, id: u64, cause: Cause, selects: impl Fn(u32) -> bool) -> bool {
+        let State { jobs, index, .. } = &mut *self.state;
+        let job = jobs.get_mut(id).expect("a node is of a job");
+        let mut any = false;
+        for ordinal in (0..job.terms.nodes()).filter(|rank| selects(*rank)) {
+            let record = job.records.get_mut(&ordinal).expect("a node has a record");
+            let key = AttemptKey { job_id: id, ordinal, attempt: record.attempt };
+            let Some(lease) = record.lease_mut().filter(|lease| lease.kill.is_none()) else { continue };
+            lease.kill = Some(Kill { index: *index, cause });
+            self.events.push(Event::KillAsked { session: lease.session, key, cause });
+            any = true;
+        }
+        any
+    }
+
+    /// Keeps a failed attempt's workers for the next one, unless their pool is reserved for another job.
+    fn reserve_survivors(&mut self, id: u64) {
+        let state = &mut *self.state;
+        let Some(job) = state.jobs.get(id).filter(|job| job.awaits_nodes()) else { return };
+        let session_of = |record: &Record| match &record.phase {
+            Phase::Ended(end) => Some(end.fact.session),
+            _ => record.lease().map(|lease| lease.session),
+        };
+        let survives = |id: &u64| state.sessions.get(id).is_some_and(|session| session.could_run_node(&job.terms.ask));
+        let sessions: Vec<u64> = job.records.values().filter_map(session_of).filter(survives).collect();
+        let Some(about) = sessions.first().and_then(|id| state.sessions.get(id)).map(|first| &first.about) else {
+            return;
+        };
+        if state.gang_reservation(&about.pool).is_none() {
+            let reservation = GangReservation { job: id, zone: about.zone().into(), sessions };
+            state.gang_reservations.insert(about.pool.as_str().into(), reservation);
+        }
+    }
+
+    /// Decides an attempt whose nodes have all ended. One node's end is charged to the budgets, and the others follow it.
+    fn decide_gang(&mut self, id: u64, attempt: u32) {
+        let job = self.state.jobs.get_mut(id).expect("a node is of a job");
+        let gang = job.extra_mut().gang.take().expect("a node belongs to an attempt");
+        let (terms, mut ends) = (job.terms.clone(), take_ends(job));
+        let key = |ordinal| AttemptKey { job_id: id, ordinal, attempt };
+        if gang.stopped != Some(Cause::Cancelled) && ends.iter().all(NodeEnd::is_success) {
+            for (rank, NodeEnd { fact, manifest, .. }) in (0..).zip(ends) {
+                // Only now may the checkpoint be deleted, and a publication is what tells a worker to do that.
+                let manifest = manifest.or_else(|| (rank == 0 && terms.has_checkpoint).then(Bytes::new));
+                self.conclude(Ending { key: key(rank), fact, killed: None, retryable: false, manifest });
+            }
+            return;
+        }
+        for (end, address) in ends.iter_mut().zip(&gang.addresses) {
+            blame_the_grid(end, address.is_empty(), &terms);
+        }
+        let order = |rank: &u32| (precedence(&ends[*rank as usize], &terms), gang.first_failure != Some(*rank));
+        let decisive = (0..terms.nodes()).min_by_key(order).expect("a job has a node");
+        let NodeEnd { fact, killed, retryable, .. } = ends[decisive as usize].clone();
+        let killed = gang.stopped.or(killed.filter(|cause| *cause == Cause::Preempted));
+        let end = self.conclude(Ending { key: key(decisive), fact, killed, retryable, manifest: None });
+        for (rank, NodeEnd { fact, .. }) in (0..).zip(ends).filter(|(rank, _)| *rank != decisive) {
+            let records = &mut self.state.jobs.get_mut(id).expect("it was found").records;
+            if let Some(charged) = records.get(&decisive).cloned() {
+                records.insert(rank, Record { phase: Phase::Pending, ..charged });
+            }
+            let cancelled = gang.stopped.filter(|cause| *cause == Cause::Cancelled);
+            let fact = if cancelled.is_some() { fact } else { fact_of_follower(fact, decisive) };
+            self.record_end(Ending { key: key(rank), fact, killed: cancelled, retryable, manifest: None }, end);
+        }
+    }
+}
+
+/// Takes the ends of all nodes, by rank. Their records stay pending until they are decided.
+fn take_ends(job: &mut Job) -> Vec<NodeEnd> {
+    let nodes = job.terms.nodes();
+    job.counts.running -= nodes;
+    let take = |rank| {
+        let record = job.records.get_mut(&rank).expect("a node has a record");
+        match std::mem::replace(&mut record.phase, Phase::Pending) {
+            Phase::Ended(end) => Arc::unwrap_or_clone(end),
+            phase => unreachable!("node {rank} has not ended: {phase:?}"),
+        }
+    };
+    (0..nodes).map(take).collect()
+}
+
+/// Gives a node that the grid stopped the grid's cause, even if the node had ended before the signal reached it.
+fn blame_the_grid(end: &mut NodeEnd, was_unready: bool, terms: &JobSettings) {
+    match end.killed {
+        Some(Cause::SpotReclaimed) => (end.fact.cause, end.retryable) = (Cause::SpotReclaimed, true),
+        Some(Cause::StageIn) if was_unready && end.retryable && !is_interruption(end.fact.cause) => {
+            let seconds = terms.ready_time_ms.div_ceil(1_000);
+            let detail = format!("the node did not report a valid address within its ready time of {seconds} s");
+            (end.fact.cause, end.fact.detail) = (Cause::StageIn, detail.into());
+        }
+        _ => {}
+    }
+}
+
+fn is_interruption(cause: Cause) -> bool {
+    matches!(cause, Cause::WorkerLost | Cause::SpotReclaimed | Cause::Preempted)
+}
+
+/// The lowest value decides the attempt. Ends that can't be the consequence of another node's end come first.
+fn precedence(end: &NodeEnd, terms: &JobSettings) -> u8 {
+    match end.fact.cause {
+        _ if end.is_success() => 6,
+        Cause::Preempted => 0,
+        Cause::WorkerLost | Cause::SpotReclaimed => 1,
+        cause if terms.requeues(cause, end.fact.exit_code) => 2,
+        Cause::OutOfMemory | Cause::TimeLimit => 3,
+        Cause::Gang => 5,
+        _ => 4,
+    }
+}
+
+/// The fact of a node that didn't decide its attempt. Its own end moves to the detail, so that it isn't the job's result.
+fn fact_of_follower(fact: Fact, decisive: u32) -> Fact {
+    if is_interruption(fact.cause) {
+        return fact;
+    }
+    let mut detail = format!("node {decisive} ended the attempt");
+    if fact.cause != Cause::Gang {
+        let own = describe_end(fact.cause, Some(fact.exit_code), fact.signal, &fact.detail);
+        detail += &format!("; this node ended by {own}");
+    }
+    Fact { cause: Cause::Gang, detail: cut(&detail, limits::DETAIL_BYTES).into(), ..fact }
+}

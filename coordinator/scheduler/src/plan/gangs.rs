@@ -1,0 +1,121 @@
+//! The placement of multi-node jobs. Such a job takes its turn in its queue like any other, and starts if one site (a
+//! zone of a pool) has room for all its nodes. Otherwise it reserves workers (module `reservations`).
+
+mod reservations;
+
+use std::{cell::OnceCell, cmp::Reverse, collections::BTreeMap, rc::Rc};
+
+use proto::internal::GrantGang;
+
+use super::{Planner, Tenure, lanes::Head, worker::Kept};
+use crate::{
+    GangReservation,
+    indexes::Bucket,
+    requirements::{Constraint, Requirements},
+    shape::Shape,
+};
+
+/// A plan's state for multi-node jobs.
+#[derive(Default)]
+pub(super) struct Gangs<'s> {
+    pub grants: Vec<GrantGang>,
+    /// The buckets whose tasks this plan has left waiting for room so far. They come before the jobs that follow.
+    pub passed: Vec<&'s Bucket>,
+    /// The reservations as they are to be, by pool. One that this plan uses stays, so that every queue competes for its
+    /// pool in the next plan.
+    reserved: BTreeMap<&'s str, GangReservation>,
+    /// The pool and zone of the machines that were started for waiting jobs, by job.
+    launches: OnceCell<BTreeMap<u64, (&'s str, &'s str)>>,
+    /// Jobs that differ only in their number of nodes or their limits share one search for workers.
+    sites: BTreeMap<(Shape, &'s str, &'s [Constraint]), Rc<[Site<'s>]>>,
+}
+
+/// The workers of one pool and zone that could hold a node, busy or not.
+#[derive(Debug, Clone)]
+struct Site<'s> {
+    pool: &'s str,
+    zone: &'s str,
+    /// Positions among the planner's workers.
+    workers: Vec<usize>,
+}
+
+/// The result of a multi-node job's turn.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Turn {
+    Started,
+    /// The job waits and has a reservation, so the next job like it may find another pool.
+    Reserved,
+    /// The job waits, and so would the next job like it.
+    Blocked,
+}
+
+impl<'s> Planner<'s> {
+    /// Starts a multi-node job, or reserves workers for it.
+    pub(super) fn serve_gang(&mut self, head: &Head<'s>) -> Turn {
+        let ask = &*head.bucket.ask;
+        if self.room(head.bucket, ask.shape()) < u64::from(ask.nodes) {
+            return Turn::Blocked;
+        }
+        let sites = self.sites(ask);
+        let placements = sites.iter().filter_map(|site| self.free_workers(head, site));
+        let cost = |workers: &Vec<usize>| {
+            let liking: usize = workers.iter().map(|at| ask.liking(self.workers[*at].about)).sum();
+            (Reverse(liking), self.workers[workers[0]].tenure != Tenure::Fixed)
+        };
+        if let Some(workers) = placements.min_by_key(cost) {
+            self.start_gang(head, &workers);
+            return Turn::Started;
+        }
+        if self.reserve_for(head, &sites) { Turn::Reserved } else { Turn::Blocked }
+    }
+
+    /// Proposes the grant of a job's nodes to the workers at these positions, by rank.
+    pub(super) fn start_gang(&mut self, head: &Head<'s>, workers: &[usize]) {
+        let job_id = head.turn.1;
+        self.free_kept_room(job_id);
+        for at in workers {
+            let worker = &mut self.workers[*at];
+            worker.free = worker.free.less(head.bucket.ask.shape());
+            worker.leases += 1;
+        }
+        let sessions = workers.iter().map(|at| self.workers[*at].session).collect();
+        self.gangs.grants.push(GrantGang { job_id, sessions });
+        self.count_grants(head, workers.len() as u32, 0, false);
+    }
+
+    fn sites(&mut self, ask: &'s Requirements) -> Rc<[Site<'s>]> {
+        let search = || {
+            self.steps = self.steps.saturating_sub(self.workers.len());
+            let mut sites: BTreeMap<(&'s str, &'s str), Vec<usize>> = BTreeMap::new();
+            for (at, worker) in self.workers.iter().enumerate() {
+                if worker.tenure != Tenure::Expected && ask.shape_on(worker.about).is_some() {
+                    sites.entry((worker.about.pool.as_str(), worker.about.zone())).or_default().push(at);
+                }
+            }
+            sites.into_iter().map(|((pool, zone), workers)| Site { pool, zone, workers }).collect()
+        };
+        self.gangs.sites.entry((*ask.shape(), &*ask.queue, &*ask.constraints)).or_insert_with(search).clone()
+    }
+
+    /// A worker for each node, if the site has enough with room now. Preferred workers come first, then the least busy.
+    fn free_workers(&self, head: &Head<'s>, site: &Site<'s>) -> Option<Vec<usize>> {
+        let (id, ask) = (head.turn.1, &*head.bucket.ask);
+        let nodes = ask.nodes as usize;
+        if site.workers.len() < nodes {
+            return None;
+        }
+        let may_use = |kept: &Kept| kept.job == id || self.state.stands_before(id, kept.job);
+        let has_room = |at: &usize| {
+            let worker = &self.workers[*at];
+            ask.shape().fits(&worker.free)
+                && (worker.kept.as_ref().is_some_and(may_use) || worker.fits(ask, ask.shape(), self.state.time_ms))
+        };
+        let mut free: Vec<usize> = site.workers.iter().copied().filter(has_room).collect();
+        if free.len() < nodes {
+            return None;
+        }
+        free.sort_by_cached_key(|at| (Reverse(ask.liking(self.workers[*at].about)), self.workers[*at].leases));
+        free.truncate(nodes);
+        Some(free)
+    }
+}
