@@ -158,6 +158,8 @@ fn adopted(process: &keeper::Process<Arc<Task>>) -> Adopted {
         resources: order.what.resources,
         outputs: order.what.job.spec.as_ref().is_some_and(|spec| !spec.outputs.is_empty()),
         checkpoint: order.what.job.spec.as_ref().and_then(worker_core::Checkpointing::of),
+        is_node: order.what.job.spec.as_ref().is_some_and(|spec| spec.nodes > 0),
+        lost_command: false,
         start_time_ms: process.start_time_ms,
         after: order.after,
         exit: process.exit().cloned(),
