@@ -22,6 +22,7 @@ mod ports;
 mod processes;
 mod programs;
 mod transcript;
+mod uplink;
 mod wait;
 
 pub use cluster::{Cluster, Hosting};
@@ -38,4 +39,5 @@ pub use permission::skip;
 pub use processes::processes_of;
 pub use programs::{Environment, bare, bare_millgrid};
 pub use transcript::{Block, blocks, matches};
+pub use uplink::Uplink;
 pub use wait::{eventually, until};

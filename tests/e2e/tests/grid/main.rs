@@ -43,6 +43,7 @@ mod machines;
 mod manners;
 mod members;
 mod needs;
+mod nodes;
 mod operations;
 mod outages;
 mod partitions;

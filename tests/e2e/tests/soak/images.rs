@@ -1,8 +1,7 @@
 //! 1,000 tasks with a secret and an image pinned by digest make a few SSM calls and one manifest request per worker.
 
-#[allow(dead_code)]
-#[path = "../grid/images/making.rs"]
-mod making;
+use crate::making;
+
 #[allow(dead_code)]
 #[path = "../grid/images/services.rs"]
 mod services;

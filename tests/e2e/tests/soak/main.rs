@@ -2,6 +2,10 @@
 #![allow(clippy::unwrap_used)]
 
 mod images;
+#[allow(dead_code)]
+#[path = "../grid/images/making.rs"]
+mod making;
+mod nodes;
 mod outages;
 mod shipping;
 mod slurm_clients;

@@ -1,0 +1,60 @@
+//! Multi-node jobs on three sandboxed workers. MPI and PyTorch are in `tests/soak/nodes.rs`.
+
+use e2e::{CommandLine, Grid, Options, Test, text, until};
+
+use crate::{EXPIRY, SOON};
+
+#[test]
+fn nodes_reach_each_other_and_restart_together_from_their_checkpoint() {
+    let Some(grid) = Grid::start_sandboxed(Options { workers: 3, cpus: 1, ..Options::default() }) else { return };
+    check_launch_agent(&grid);
+    check_losses(&grid);
+}
+
+fn log(grid: &Test, id: u64, rank: u32) -> String {
+    grid.millgrid(["logs", &format!("{id}.{rank}")]).stdout
+}
+
+fn check_launch_agent(grid: &Test) {
+    grid.put("given", "staged\n");
+    let script = r#"
+        echo $MILLGRID_NODES $MASTER_ADDR $MILLGRID_NODE_ADDRESSES; cat $MILLGRID_HOSTFILE
+        for rank in 0 1 2; do echo to-$rank | millgrid-rsh -x node-$rank 'echo $MILLGRID_NODE_RANK $PWD $(cat)'; done
+        millgrid-rsh node-1 'echo one > out/part; exit 7'; echo exit $?
+        millgrid-rsh node-3 true; echo exit $?
+        millgrid-rsh -n node-2 'trap "echo signalled; exit" USR1; echo waits; sleep 600 & wait' > said &
+        until [ -s said ]; do sleep 0.05; done; kill -USR1 $!; wait; cat said
+        echo changed > new; mv new out/given"#;
+    let staging = ["--in", "s3://dev/given:out/given", "--out", "out/*=s3://dev/first/"];
+    let id =
+        grid.submit_shell(&[&["--nodes", "3", "--procs", "2", "--launch", "first"], &staging[..]].concat(), script);
+    grid.succeeds(id, SOON);
+    let expected = "3 127.0.0.1 127.0.0.1,127.0.0.1,127.0.0.1\n127.0.0.1 slots=6\n0 /millgrid-task/work to-0\n\
+                    1 /millgrid-task/work to-1\n2 /millgrid-task/work to-2\nexit 7\nexit 255\nwaits\nsignalled\n";
+    assert_eq!(log(grid, id, 0), expected);
+    // The input that the other nodes left alone doesn't replace the result of node 0.
+    assert_eq!([grid.get("first/part").unwrap(), grid.get("first/given").unwrap()], ["one\n", "changed\n"]);
+}
+
+/// The first attempt loses a worker, and the second an agent that runs a command for node 0.
+fn check_losses(grid: &Test) {
+    let script = "echo found $(cat ckpt/steps); echo {attempt}.{index} | tee result >> ckpt/steps
+        [ {attempt} != 3 ] || exit 0
+        [ {index} != 0 ] || exec millgrid-rsh node-1 'echo entered; sleep 600'
+        sleep 600";
+    let options = ["--nodes", "3", "--retries", "0", "--checkpoint", "ckpt:1h", "--backoff", "10ms..10ms"];
+    let id = grid.submit_shell(&[&options[..], &["--out", "result=s3://dev/lost/{index}/"]].concat(), script);
+    for (found, how) in [("found\n", &[][..]), ("found 1.0\n", &["--agent-only"])] {
+        until("node 0 has entered node 1", EXPIRY, || log(grid, id, 0) == format!("{found}entered\n"));
+        let node = grid.tasks(id).swap_remove(1);
+        grid.dev("kill", &[&[text(&node, "worker")], how].concat()).ok();
+        grid.dev("restart", &[text(&node, "worker")]).ok();
+    }
+    grid.succeeds(id, EXPIRY);
+    for rank in 0..3 {
+        assert_eq!(log(grid, id, rank), "found 1.0 2.0\n");
+        assert_eq!(grid.get(&format!("lost/{rank}/result")).unwrap(), format!("3.{rank}\n"));
+    }
+    grid.millgrid(["logs", &format!("{id}.2")]).ok().complains(&["only that of node 0 is saved"]);
+    until("the checkpoint is deleted", SOON, || grid.stored("checkpoints", "1.0").is_empty());
+}
