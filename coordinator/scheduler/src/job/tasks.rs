@@ -235,6 +235,22 @@ impl Tasks {
         total
     }
 
+    /// The number of tasks of `first..end`, which must not be empty, in each place, by its code.
+    pub fn count_places(&self, first: u32, end: u32) -> [u32; 7] {
+        let mut counts = [0; 7];
+        for (number, chunk) in self.chunks.range(first / CHUNK..=(end - 1) / CHUNK) {
+            let start = number * CHUNK;
+            for (word, mask) in masks(first.max(start) - start, end.min(start + CHUNK) - start) {
+                for (count, code) in counts.iter_mut().zip(0..) {
+                    *count += (chunk.word(word, TaskPhase::from_code(code)) & mask).count_ones();
+                }
+            }
+        }
+        let touched: u32 = counts.iter().sum();
+        counts[self.rest as usize] += end - first - touched;
+        counts
+    }
+
     /// The number of tasks of a span that are in a place.
     pub fn count_of(&self, span: &Span, place: TaskPhase) -> u32 {
         if span.step == 1 {

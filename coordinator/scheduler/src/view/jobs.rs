@@ -109,6 +109,9 @@ impl State {
     /// Jobs below `before`. A page looks at [`limits::LIST_SCAN`] jobs at most, so that it may be short.
     pub fn jobs(&self, filter: &JobFilter, before: Option<u64>, limit: usize) -> Page {
         let below = before.unwrap_or(self.jobs.len() + 1).min(self.jobs.len() + 1);
+        if let Some(worker) = &filter.worker {
+            return self.page(self.jobs_held_by(worker).into_iter().rev().filter(|id| *id < below), filter, limit);
+        }
         if wants_ended(filter) {
             return self.page(self.jobs.numbers_below(below), filter, limit);
         }
@@ -156,7 +159,7 @@ impl State {
     }
 }
 
-fn wants_ended(filter: &JobFilter) -> bool {
+pub(super) fn wants_ended(filter: &JobFilter) -> bool {
     let ended = [JobState::Succeeded, JobState::Failed, JobState::Cancelled, JobState::Skipped];
     filter.ended || filter.states.iter().any(|state| ended.contains(state))
 }
@@ -166,7 +169,7 @@ fn may_match(filter: &JobFilter, state: JobState) -> bool {
     wants_ended(filter) && (filter.states.is_empty() || filter.states.contains(&state))
 }
 
-fn matches(filter: &JobFilter, job: &Job) -> bool {
+pub(super) fn matches(filter: &JobFilter, job: &Job) -> bool {
     let terms = &job.terms;
     if job.ended() && !wants_ended(filter) {
         return false;
@@ -176,22 +179,12 @@ fn matches(filter: &JobFilter, job: &Job) -> bool {
         && (filter.states.is_empty() || filter.states.contains(&job.state()))
         && (filter.queue.is_empty() || *filter.queue == *terms.queue)
         && filter.labels.iter().all(|(name, value)| terms.labels.get(name) == Some(value))
+        && filter.name_contains.as_ref().is_none_or(|text| job.text.name().to_ascii_lowercase().contains(text))
 }
 
 fn view_of(id: u64, job: &Job) -> v1::Job {
     let (terms, counts) = (&job.terms, &job.counts);
     let (cause, exit_code, signal) = job.verdict();
-    let waits = if job.released { 0 } else { counts.pending };
-    let tasks = TaskCounts {
-        waiting: u64::from(waits + counts.blocked),
-        queued: u64::from(counts.pending - waits + counts.backoff + counts.grown),
-        leased: u64::from(counts.leased),
-        running: u64::from(counts.running + counts.publishing),
-        succeeded: u64::from(counts.succeeded),
-        failed: u64::from(counts.failed),
-        cancelled: u64::from(counts.cancelled),
-        skipped: u64::from(counts.skipped),
-    };
     let overwriting = job.extra.as_deref().and_then(|extra| extra.overwriting);
     v1::Job {
         id,
@@ -203,7 +196,7 @@ fn view_of(id: u64, job: &Job) -> v1::Job {
         labels: terms.labels.clone(),
         priority: terms.priority,
         task_count: u64::from(job.tasks.count()),
-        tasks: Some(tasks),
+        tasks: Some(task_counts(job)),
         exit_code,
         cause: cause as i32,
         signal,
@@ -226,6 +219,21 @@ fn view_of(id: u64, job: &Job) -> v1::Job {
         nodes: terms.nodes(),
         failed_node: job.failed_node(),
         parent: None,
+    }
+}
+
+pub(super) fn task_counts(job: &Job) -> TaskCounts {
+    let counts = &job.counts;
+    let waits = if job.released { 0 } else { counts.pending };
+    TaskCounts {
+        waiting: u64::from(waits + counts.blocked),
+        queued: u64::from(counts.pending - waits + counts.backoff + counts.grown),
+        leased: u64::from(counts.leased),
+        running: u64::from(counts.running + counts.publishing),
+        succeeded: u64::from(counts.succeeded),
+        failed: u64::from(counts.failed),
+        cancelled: u64::from(counts.cancelled),
+        skipped: u64::from(counts.skipped),
     }
 }
 
