@@ -192,7 +192,8 @@ enum Verb {
 /// Runs the program.
 pub fn main() -> ExitCode {
     let arguments: Vec<std::ffi::OsString> = std::env::args_os().collect();
-    if let Some(code) = slurm::called(&arguments) {
+    if let Some(code) = slurm::called(&arguments).or_else(|| commands::task::rsh::called(&arguments, dev::DEFAULT_GRID))
+    {
         return code;
     }
     let mut command = Cli::command();
