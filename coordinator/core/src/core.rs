@@ -28,6 +28,7 @@ use crate::{
     jobs::{
         answers::Answers,
         inputs::Inputs,
+        insights,
         logs::Logs,
         outbox::Sent,
         progress::Progress,
@@ -41,6 +42,7 @@ use crate::{
     raft::{consistency::Marks, proposals::Waiter, reads::Reader, snapshots::Snapshots},
     refusal,
     settings::Settings,
+    summary::Reading,
     watches::Watches,
     workers::{
         execs::Execs,
@@ -178,6 +180,11 @@ impl Core {
         }
     }
 
+    /// The grid's present load, for the time series. Only a leader knows all of it.
+    pub fn reading(&self) -> Reading {
+        insights::reading(&self.context, self.pools.needs())
+    }
+
     /// The number of open calls, not counting watches and the streams of workers and submits.
     pub fn waiting_callers(&self) -> usize {
         self.context.calls().len().saturating_sub(self.sessions.streams() + self.streams.len() + self.watches.len())
@@ -227,6 +234,8 @@ impl Core {
                     self.parts().go_on(call, purpose);
                 }
             }
+            Input::Summarized { call, result: Ok(response) } => self.context.reply(call, response),
+            Input::Summarized { call, result: Err(refused) } => self.context.finish(call, Err(refused)),
             Input::Reported(report) => self.reported(&report),
             Input::Fleet(done) => self.pools.done(&mut self.context, done),
             Input::PoolsDeclared(declarations) => self.pools.declare(declarations),

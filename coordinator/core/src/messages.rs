@@ -13,6 +13,7 @@ use crate::pools::{
     declarations::PoolDeclarations,
     fleet::{FleetDone, FleetOrder},
 };
+use crate::summary::Summary;
 
 /// One call of a client or worker, unary or streaming, wherever it entered the grid. Its server draws the number; no
 /// number is used twice in the life of a process.
@@ -64,6 +65,8 @@ pub enum Input {
     SegmentsHeld { first: u32, last: u32 },
     /// The segments for [`Effect::ReadHistory`], in order; `None` if no member can supply one of them now.
     HistoryRead { ticket: u64, archives: Option<Vec<Arc<Archive>>> },
+    /// The answer that [`Effect::Summarize`] asked for.
+    Summarized { call: CallId, result: Result<call_response::Response, Refusal> },
     /// The results of one [`Effect::Fleet`].
     Fleet(Vec<FleetDone>),
     /// The pools that are declared outside the grid.
@@ -98,6 +101,8 @@ pub enum Effect {
     KeepSegments { segments: Segments },
     /// Read these segments, compare their checksums, and decode them; a damaged or missing one is fetched first.
     ReadHistory { ticket: u64, segments: Vec<(u32, Segment)> },
+    /// Compute this call's answer in the background.
+    Summarize { call: CallId, summary: Box<Summary> },
     /// Send this report to every other member. The next report makes up for a late or lost one.
     Report(MemberReport),
     /// Make one call of the fleet: these orders differ only in their machines. They may be repeated and must be idempotent.

@@ -20,6 +20,7 @@ use crate::{
     clock,
     cluster::active_lease::ActiveLease,
     exit::{Ending, Exit},
+    insights::Insights,
     telemetry::metrics::Metrics,
     threads::{
         activity::Duty,
@@ -67,6 +68,8 @@ pub struct Parts {
     pub snapshots: std::sync::mpsc::Sender<snapshots::Message>,
     /// The digest thread.
     pub digests: std::sync::mpsc::Sender<digests::Message>,
+    /// The thread that computes aggregates.
+    pub insights: Insights,
     /// The audit thread.
     pub audit: SyncSender<Vec<Audited>>,
     /// The task that starts and stops machines.
@@ -140,6 +143,7 @@ impl Thread {
             if Instant::now() >= next_tick {
                 self.parts.core.step(Input::Tick, now, wall);
                 next_tick = Instant::now() + TICK;
+                self.parts.insights.tick(&self.parts.core, wall);
                 let figures = self.parts.core.figures();
                 self.look_at_clock(figures.clock_jumps);
                 if let Ok(mut published) = self.parts.published.figures.write() {
@@ -238,6 +242,7 @@ impl Thread {
                 Effect::StoreSegment { number, data } => self.parts.history.store(number, data),
                 Effect::KeepSegments { segments } => self.parts.history.keep(segments),
                 Effect::ReadHistory { ticket, segments } => self.parts.history.read(ticket, segments),
+                Effect::Summarize { call, summary } => self.parts.insights.summarize(call, summary),
                 Effect::Fleet(orders) => drop(self.parts.fleet.send(orders)),
                 Effect::DeclarationRefused { pool, reason } => error!(pool, reason, "a pool's declaration is refused"),
                 // The records are dropped if the disk is too slow; the other members have them.
