@@ -50,6 +50,7 @@ mod terminal;
 mod tests;
 mod text;
 mod tunnel;
+mod ui;
 mod user_state;
 mod view;
 
@@ -106,6 +107,8 @@ enum Verb {
     Logs(logs::Args),
     /// Watch jobs, queues, workers, pools and logs on one screen
     Top(commands::top::Args),
+    /// Open the dashboard in your browser
+    Ui(commands::ui::Args),
     /// Wait for jobs to finish
     Wait(wait::Args),
     /// Cancel jobs or tasks
@@ -265,6 +268,7 @@ async fn dispatch(Cli { globals, verb }: Cli, json: &mut bool) -> Result<u8, Fai
         Verb::Explain(args) => explain::run(args, &context).await,
         Verb::Logs(args) => logs::run(args, &context).await,
         Verb::Top(args) => return commands::top::run(args, &context).await,
+        Verb::Ui(args) => commands::ui::run(args, &context).await,
         Verb::Wait(args) => return wait::run(args, &context).await,
         Verb::Cancel(args) => return cancel::run(args, &context).await,
         Verb::Retry(args) => return retry::run(args, &context).await,
