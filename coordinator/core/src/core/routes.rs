@@ -429,6 +429,9 @@ impl Parts<'_> {
         if caller.grant.is_none() || caller.role() != Role::Client {
             return Ok(());
         }
+        if task_calls::enters_own_job(self.context.state(), asker, request) {
+            return Ok(());
+        }
         let need = need_of(request);
         let whose = |job: u64| self.history.state_for(self.context, asker.call, job).whose(job);
         Rights::of(self.context.state(), caller).check(&need, whose)?;
