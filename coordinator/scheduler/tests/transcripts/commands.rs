@@ -137,7 +137,7 @@ fn submission(text: &str) -> JobSubmission {
     let line = Line::new(text);
     let ranges = match (line.get("array"), line.number("tasks")) {
         (Some(array), _) => spans(array),
-        (None, tasks) => spans(&format!("0-{}", tasks.unwrap_or(1).max(1) - 1)),
+        (None, tasks) => spans(&format!("0-{}", tasks.or(line.number("nodes")).unwrap_or(1).max(1) - 1)),
     };
     let mut after = Vec::new();
     for (name, condition) in [
@@ -155,6 +155,7 @@ fn submission(text: &str) -> JobSubmission {
         after.extend(positions.into_iter().map(|at| edge(On::Position(at as u32))));
     }
     let mut words = vec!["cpu=1"];
+    words.extend(line.get("nodes").map(|_| "ready-time=30m"));
     words.extend(line.without(&SPECIAL).into_iter().filter(|word| !word.starts_with("after")));
     let mut plain: JobSubmission = fields::message("millgrid.internal.v1.JobSubmission", &words);
     if let Some((low, high)) = line.get("backoff").map(|span| span.split_once("..").unwrap()) {

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use proto::{
     internal::{AssignPublications, Command, Entry, GrantTasks, Reserve, WorkerReport, command},
     v1::{
-        AttemptKey, Capacity, Cause, Ended, License, Manifest, ManifestEntry, PublicationFailed, Published, QueueUse,
-        Report, ReportItem, Returned, Started, report_item::Item,
+        AttemptKey, Capacity, Cause, Ended, License, Manifest, ManifestEntry, NodeReady, PublicationFailed, Published,
+        QueueUse, Report, ReportItem, Returned, Started, report_item::Item,
     },
 };
 use scheduler::{Archive, Cursor, Detail, Event, Holdings, Pool, State, plan};
@@ -62,7 +62,7 @@ impl World {
         }
         let command = match line.verb() {
             "plan" => self.plan(&line),
-            "start" | "end" | "return" | "published" | "publish-failed" => Some(self.report(&line)),
+            "ready" | "start" | "end" | "return" | "published" | "publish-failed" => Some(self.report(&line)),
             "history" if text == "history" => None,
             _ => commands::read(text, &self.state),
         };
@@ -108,6 +108,12 @@ impl World {
         };
         let budget = line.number("budget").unwrap_or(1_000_000) as usize;
         let planned = plan(&self.state, &heard, &Cursor::default(), budget);
+        if let Some(gang) = planned.gangs.into_iter().next() {
+            return Some(command::Command::GrantGang(gang));
+        }
+        if let Some(reserve) = planned.gang_reservations.into_iter().next() {
+            return Some(command::Command::ReserveGang(reserve));
+        }
         // Reservations are a separate command, so they are applied only by a `plan` line that grants nothing.
         if planned.grants.is_empty() && !planned.reservations.is_empty() {
             return Some(command::Command::Reserve(Reserve { reservations: planned.reservations }));
@@ -131,6 +137,10 @@ impl World {
             "start" => Item::Started(Started {
                 start_time_ms: now,
                 image_digest: if line.flag("image") { vec![0xab_u8; 32] } else { Vec::new() }.into(),
+            }),
+            "ready" => Item::Ready(NodeReady {
+                address: line.get("address").map_or_else(|| format!("10.0.0.{session}"), str::to_owned),
+                port: line.number("port").unwrap_or(20_000) as u32,
             }),
             "return" => Item::Returned(Returned {}),
             "published" => Item::Published(Published { etags: vec!["etag".to_owned()] }),
@@ -250,6 +260,14 @@ impl World {
                 };
                 format!("{min}..{max}: {desired} desired, {present} present, {starting} starting, {draining} draining")
             }
+            "reserved" => match state.gang_reservation(line.get("pool").unwrap_or("local")) {
+                Some(kept) => format!("sessions {:?} in zone `{}` for job {}", kept.sessions, kept.zone, kept.job),
+                None => "none".to_owned(),
+            },
+            "peers" => match state.start_of_node(&line.attempt()) {
+                Some(start) => format!("{} port {}", start.addresses.join(","), start.port),
+                None => "none".to_owned(),
+            },
             "secrets" => render::list(state.secrets().iter().map(render::secret), ", "),
             "instructions" => render::instructions(&state.instructions_of(line.number("session").unwrap())),
             "logs" => {
