@@ -8,6 +8,8 @@
 mod commands;
 #[path = "transcripts/fields.rs"]
 mod fields;
+#[path = "transcripts/gangs.rs"]
+mod gangs;
 #[path = "transcripts/line.rs"]
 mod line;
 #[path = "transcripts/render.rs"]

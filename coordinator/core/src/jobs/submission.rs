@@ -121,6 +121,7 @@ pub(crate) fn read(
     spec.resources = Some(asked);
     check_texts(&spec)?;
     check_placeholders(&spec)?;
+    gang::check(&spec)?;
     let runs_images = image::check(&spec, grid_prefix)?;
     project::check(&spec, grid_prefix)?;
     for input in &spec.inputs {
@@ -213,7 +214,7 @@ pub(crate) fn read(
         retry_rules: retry.rules,
         ..JobSubmission::default()
     };
-    gang::read(&spec, &mut submission)?;
+    gang::add_terms(&spec, &mut submission)?;
     let spec = spec.encode_to_vec();
     if spec.len() > limits::SPEC_BYTES {
         return Err(too_large(spec.len()));

@@ -568,9 +568,10 @@ pub(crate) fn report_decided(
     context.send_worker(call, Message::Acknowledged(Acknowledged { sequence: applied_sequence, gap, verdicts }));
 }
 
-/// Clears log proofs and image digests that have the wrong length, or that the rules version doesn't know yet.
+/// Clears log proofs and image digests that have the wrong length, and whatever the rules version doesn't know yet.
 fn check_proofs(report: &mut v1::Report, rules: u32) {
     for item in &mut report.items {
+        item.item.take_if(|item| matches!(item, report_item::Item::Ready(_)) && rules < Feature::Gangs.since());
         if let Some(report_item::Item::Ended(ended)) = &mut item.item
             && (rules < Feature::LogProofs.since() || ended.log_proof.len() != scheduler::limits::LOG_PROOF_BYTES)
         {

@@ -9,6 +9,7 @@ mod declared_pools;
 mod disk;
 mod fleet_batches;
 mod followers;
+mod gangs;
 mod grid;
 mod history;
 mod marks;

@@ -9,8 +9,8 @@ use proto::{
 use super::duration_ms;
 use crate::refusal::invalid;
 
-/// Adds the terms of a multi-node job to its submission.
-pub(super) fn read(spec: &JobSpec, job: &mut JobSubmission) -> Result<(), Refusal> {
+/// Refuses options that only a multi-node job may have, and those that it may not.
+pub(super) fn check(spec: &JobSpec) -> Result<(), Refusal> {
     if spec.nodes == 0 {
         let given =
             [("procs", spec.procs > 0), ("launch", spec.launch != 0), ("ready_time", spec.ready_time.is_some())];
@@ -25,9 +25,17 @@ pub(super) fn read(spec: &JobSpec, job: &mut JobSubmission) -> Result<(), Refusa
     if Launch::try_from(spec.launch).is_err() {
         return Err(invalid("launch", format!("unknown launch mode {}", spec.launch), "use `each` or `first`"));
     }
-    let given = [("reuse", spec.reuse || spec.reuse_by_tag), ("fork_server", spec.fork_server.is_some())];
+    let given = [("reuse", spec.reuse), ("fork_server", spec.fork_server.is_some())];
     if let Some(field) = first_of(given.into_iter().chain([("takes_input", spec.takes_input)])) {
         return Err(invalid(field, "a multi-node job can't have this option", "leave it out"));
+    }
+    Ok(())
+}
+
+/// Adds the terms of a multi-node job to its submission.
+pub(super) fn add_terms(spec: &JobSpec, job: &mut JobSubmission) -> Result<(), Refusal> {
+    if spec.nodes == 0 {
+        return Ok(());
     }
     job.nodes = spec.nodes;
     job.launches_first = spec.launch() == Launch::First;
