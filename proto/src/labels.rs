@@ -8,8 +8,18 @@ use crate::limits;
 const CERTIFIED_BYTES: usize = 2 << 10;
 
 /// Facts that differ between the machines of one token, and that only the machine knows.
-const FACTS: &[&str] =
-    &["architecture", "archives", "images", "instance_type", "lifecycle", "machine", "python", "sandbox", "zone"];
+const FACTS: &[&str] = &[
+    "architecture",
+    "archives",
+    "images",
+    "instance_type",
+    "lifecycle",
+    "machine",
+    "multi_node",
+    "python",
+    "sandbox",
+    "zone",
+];
 
 /// Whether a worker's own word counts for this label, unless its certificate names another value.
 pub fn is_self_reported(name: &str) -> bool {
