@@ -22,7 +22,7 @@ use crate::{
 /// The version of PyTorch for the checkpoint example. PyPI's build would bring gigabytes of CUDA along.
 const TORCH: &str = "2.13.0";
 /// Names a Python that has PyTorch.
-const TORCH_PYTHON: &str = "MILLGRID_TEST_TORCH_PYTHON";
+pub const TORCH_PYTHON: &str = "MILLGRID_TEST_TORCH_PYTHON";
 
 /// Options of pytest. The tests wait more than they work, and those of one file share a grid.
 const IN_PARALLEL: &[&str] = &["-n", "3", "--dist", "loadfile", "--max-worker-restart=0"];
@@ -94,12 +94,12 @@ fn pytest(
 }
 
 /// A Python with PyTorch, apart from the environment whose packages the other tests send to workers.
-fn torch(surroundings: &Surroundings) -> anyhow::Result<Option<PathBuf>> {
+pub fn torch(surroundings: &Surroundings) -> anyhow::Result<Option<PathBuf>> {
     if let Some(python) = env::var_os(TORCH_PYTHON) {
         return Ok(Some(python.into()));
     }
     if on_path("micromamba").is_none() {
-        let missing = format!("the PyTorch example is NOT tested: install `micromamba`, or set {TORCH_PYTHON}");
+        let missing = format!("PyTorch is NOT tested: install `micromamba`, or set {TORCH_PYTHON}");
         ensure!(env::var_os("CI").is_none(), "{missing}");
         println!("   {missing}");
         return Ok(None);

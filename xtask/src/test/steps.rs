@@ -181,9 +181,10 @@ fn e2e(surroundings: &Surroundings) -> anyhow::Result<Tally> {
 }
 
 fn soak(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    install(surroundings, &[("Rscript", "r-cran-rslurm")]);
-    let toil = [("MILLGRID_TEST_TOIL_PYTHON", python_tool(surroundings, "toil==9.6.0")?.join("python"))];
-    let tally = real_processes(surroundings, "soak", &["--test=soak"], "1", &toil)?;
+    install(surroundings, &[("Rscript", "r-cran-rslurm"), ("mpicc", "libopenmpi-dev")]);
+    let mut pythons = vec![("MILLGRID_TEST_TOIL_PYTHON", python_tool(surroundings, "toil==9.6.0")?.join("python"))];
+    pythons.extend(python::torch(surroundings)?.map(|program| (python::TORCH_PYTHON, program)));
+    let tally = real_processes(surroundings, "soak", &["--test=soak"], "1", &pythons)?;
     // The check for leftover processes counts only beside tests.
     Ok(if tally == Tally::PASSED { Tally::default() } else { tally })
 }
