@@ -1,6 +1,6 @@
 //! What the user chooses about a grid: the syntax of the options, and the Terraform variables that follow from them.
 
-use std::{collections::BTreeMap, fmt, net::Ipv4Addr};
+use std::{collections::BTreeMap, fmt, net::Ipv4Addr, ops::Not};
 
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
@@ -53,7 +53,7 @@ pub enum Architecture {
 }
 
 /// A pool, with the field names of Terraform's variable.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pool {
     /// The instance types, which should have the same size.
     pub instance_types: Vec<String>,
@@ -63,6 +63,18 @@ pub struct Pool {
     pub max_size: u32,
     /// Whether the machines are Spot instances.
     pub spot: bool,
+    /// Whether the pool runs multi-node jobs.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub gangs: bool,
+    /// Whether the machines are in a cluster placement group.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub placement_group: bool,
+    /// Whether the machines have an Elastic Fabric Adapter.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub efa: bool,
+    /// The only zone of the machines.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
 }
 
 impl Settings {
@@ -99,7 +111,7 @@ pub fn default_pools(architecture: Architecture) -> BTreeMap<String, Pool> {
         Architecture::Arm64 => &["m7g", "m6g"],
     };
     let instance_types = families.iter().map(|family| format!("{family}.xlarge")).collect();
-    BTreeMap::from([("cpu".to_owned(), Pool { instance_types, min_size: 0, max_size: 10, spot: true })])
+    BTreeMap::from([("cpu".to_owned(), Pool { instance_types, max_size: 10, spot: true, ..Pool::default() })])
 }
 
 /// Parses the name of a grid.
@@ -155,15 +167,13 @@ pub fn allow(text: &str) -> Result<Allow, Malformed> {
     Ok(Allow::Network(network))
 }
 
-/// Parses `NAME=TYPE[,TYPE...]:MIN..MAX[:spot]`.
+/// Parses `NAME=TYPE[,TYPE...]:MIN..MAX[:OPTION]...`.
 pub fn pool(text: &str) -> Result<(String, Pool), Malformed> {
-    let syntax = || Malformed::new("expected NAME=TYPE:MIN..MAX[:spot], such as `cpu=m7i.xlarge:0..10:spot`");
+    let syntax = || Malformed::new("expected NAME=TYPE:MIN..MAX[:OPTION]..., such as `cpu=m7i.xlarge:0..10:spot`");
     let (name, rest) = text.split_once('=').ok_or_else(syntax)?;
-    let (types, sizes, spot) = match rest.split(':').collect::<Vec<_>>()[..] {
-        [types, sizes] => (types, sizes, false),
-        [types, sizes, "spot"] => (types, sizes, true),
-        _ => return Err(syntax()),
-    };
+    let mut parts = rest.split(':');
+    let (types, sizes) = parts.next().zip(parts.next()).ok_or_else(syntax)?;
+    let options = pool_options(parts)?;
     if !is_name(name, 31) || matches!(name.as_bytes(), [b'c', b'0'..=b'9']) {
         return Err(Malformed::new(
             "name a pool with up to 31 lower-case letters, digits and `-`; `c0` to `c9` are reserved for coordinators",
@@ -187,7 +197,26 @@ pub fn pool(text: &str) -> Result<(String, Pool), Malformed> {
     if instance_types.len() > MAX_INSTANCE_TYPES {
         return Err(Malformed::new(format!("a pool can have at most {MAX_INSTANCE_TYPES} instance types")));
     }
-    Ok((name.to_owned(), Pool { instance_types, min_size, max_size, spot }))
+    Ok((name.to_owned(), Pool { instance_types, min_size, max_size, ..options }))
+}
+
+fn pool_options<'a>(options: impl Iterator<Item = &'a str>) -> Result<Pool, Malformed> {
+    let mut pool = Pool::default();
+    for option in options {
+        match (option, option.strip_prefix("zone=")) {
+            ("spot", _) => pool.spot = true,
+            ("gangs", _) => pool.gangs = true,
+            ("placement_group" | "placement-group", _) => pool.placement_group = true,
+            ("efa", _) => pool.efa = true,
+            (_, Some(zone)) if is_name(zone, 64) => pool.zone = Some(zone.to_owned()),
+            _ => {
+                return Err(Malformed::new(format!(
+                    "invalid option `{option}`; expected spot, gangs, placement_group, efa or zone=ZONE"
+                )));
+            }
+        }
+    }
+    Ok(pool)
 }
 
 fn is_name(text: &str, max_bytes: usize) -> bool {
@@ -221,7 +250,7 @@ mod tests {
     #[test]
     fn a_pool_has_types_sizes_and_a_market() {
         let instance_types = vec!["g5.2xlarge".to_owned(), "g6.2xlarge".to_owned()];
-        let expected = Pool { instance_types, min_size: 1, max_size: 4, spot: true };
+        let expected = Pool { instance_types, min_size: 1, max_size: 4, spot: true, ..Pool::default() };
         assert_eq!(pool("gpu=g5.2xlarge,g6.2xlarge,g5.2xlarge:1..4:spot"), Ok(("gpu".to_owned(), expected)));
         for wrong in [
             "cpu",
@@ -232,11 +261,22 @@ mod tests {
             "cpu=m7i.large:0..0",
             "cpu=m7i.large:0..10001",
             "cpu=m7i.large:0..1:cheap",
+            "cpu=m7i.large:0..1:zone=",
             "c1=m7i.large:0..1",
             "CPU=m7i.large:0..1",
         ] {
             assert!(pool(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn the_options_of_a_pool_become_terraform_variables() {
+        let variables = |text| json!(pool(text).unwrap().1);
+        let mut expected = json!({ "instance_types": ["p5.48xlarge"], "min_size": 0, "max_size": 4, "spot": false });
+        assert_eq!(variables("mpi=p5.48xlarge:0..4"), expected);
+        ["gangs", "placement_group", "efa"].into_iter().for_each(|option| expected[option] = true.into());
+        expected["zone"] = "us-east-1b".into();
+        assert_eq!(variables("mpi=p5.48xlarge:0..4:efa:gangs:placement_group:zone=us-east-1b"), expected);
     }
 
     #[test]

@@ -105,6 +105,7 @@ module "grid" {
       spot           = true
       sandbox        = "required"
       task_logs      = true
+      gangs          = true
       labels         = { data = "clinical" }
     }
   }

@@ -42,6 +42,9 @@ module "grid" {
 
     # Much memory, and a volume for what doesn't fit into it.
     memory = { instance_types = ["r7i.4xlarge", "r7a.4xlarge"], max_size = 5, scratch_gib = 500 }
+
+    # Multi-node jobs, on machines that are close to each other.
+    mpi = { instance_types = ["c6in.32xlarge"], max_size = 8, placement_group = true }
   }
 }
 

@@ -59,6 +59,13 @@ data "aws_ec2_instance_type" "this" {
   for_each = toset(flatten(values(local.group_types)))
 
   instance_type = each.value
+
+  lifecycle {
+    postcondition {
+      condition     = self.efa_supported || !anytrue([for pool in values(local.pools) : pool.efa && contains(pool.instance_types, each.value)])
+      error_message = "${each.value} has no Elastic Fabric Adapter. Remove `efa` from its pool, or choose a type that `aws ec2 describe-instance-types --filters Name=network-info.efa-supported,Values=true` lists."
+    }
+  }
 }
 
 data "aws_ec2_instance_type_offerings" "coordinators" {

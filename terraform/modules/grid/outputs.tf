@@ -88,7 +88,9 @@ output "facts" {
       disk_gib      = var.coordinators.root.gib + var.coordinators.volume.gib
     }
     pools = {
-      for name, pool in local.pools : name => merge(local.shapes[name], { spot = pool.spot, min_size = pool.min_size, max_size = pool.max_size })
+      for name, pool in local.pools : name => merge(local.shapes[name], {
+        spot = pool.spot, min_size = pool.min_size, max_size = pool.max_size, multi_node = module.pool[name].multi_node
+      })
     }
   }
 }

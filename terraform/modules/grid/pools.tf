@@ -31,6 +31,10 @@ module "pool" {
   instance_types       = each.value.instance_types
   spot                 = each.value.spot
   metrics_mode         = each.value.metrics_mode
+  gangs                = each.value.gangs
+  placement_group      = each.value.placement_group
+  efa                  = each.value.efa
+  zone                 = each.value.zone
   max_size             = each.value.max_size
   instance_profile     = module.iam[0].worker_profiles[each.key]
   autoscaling_role_arn = module.iam[0].autoscaling_role_arn
@@ -88,6 +92,7 @@ resource "aws_ssm_parameter" "pool" {
         gpu_model     = local.shapes[each.key].gpu_model
         instance_type = try(one(each.value.instance_types), null)
         lifecycle     = each.value.spot ? "spot" : "on-demand"
+        multi_node    = module.pool[each.key].multi_node ? "on" : null
       } : label => value if value != null
     }
   })

@@ -68,6 +68,10 @@ variable "pools" {
     max_size          = number
     spot              = optional(bool, false)
     metrics_mode      = optional(bool, false)
+    gangs             = optional(bool, false)
+    placement_group   = optional(bool, false)
+    efa               = optional(bool, false)
+    zone              = optional(string)
     min_size          = optional(number, 0)
     idle_seconds      = optional(number)
     image             = optional(string)
@@ -98,6 +102,7 @@ variable "pools" {
     parameters that jobs may have; `sandbox`, as auto, required or off; `task_logs`, for a copy of what tasks write in CloudWatch Logs;
     `labels` of its workers. modules/pool says more of the others.
 
+    `gangs` lets the pool run multi-node jobs; `placement_group` and `efa` imply it, and keep the pool in one `zone`.
     `ecr_repositories`, `image_mirrors` and `s3_requester_pays` are the worker's keys. A repository of this account and region needs only its name.
     With `declare_pools`: `min_size`, and `idle_seconds` before an idle machine is stopped (null: automatic).
     Without an image: the pool's own `release`, for another architecture; `base_image`, `packages` and `pythons`, as in modules/boot.

@@ -6,12 +6,15 @@ locals {
   files = merge(var.files, { "ca.pem" = var.authority }, var.tasks_use_role ? {
     "tasks-use-role" = "Tasks of this machine may ask for its metadata.\n"
   } : {})
+  multi_node = var.gangs || var.placement_group || var.efa
+  # Neither a cluster placement group nor EFA traffic spans zones.
+  zone = var.zone != null ? var.zone : var.placement_group || var.efa ? keys(var.subnets)[0] : null
   config = merge({
     pool     = var.name
     identity = "aws"
     ca       = "/etc/millgrid/ca.pem"
     sandbox  = var.sandbox
-  }, var.task_log_group == null ? {} : { task_log_group = var.task_log_group }, var.config, { for key, values in var.config_lists : key => values if length(values) > 0 })
+  }, var.task_log_group == null ? {} : { task_log_group = var.task_log_group }, local.multi_node ? { multi_node = true } : {}, var.config, { for key, values in var.config_lists : key => values if length(values) > 0 })
   toml = templatefile("${path.module}/user-data.toml.tftpl", {
     log_group    = var.log_group
     scratch_gib  = var.scratch_gib
@@ -94,6 +97,38 @@ resource "aws_vpc_security_group_ingress_rule" "files" {
   tags = { Name = "${local.name}-files-in" }
 }
 
+# MPI and NCCL choose their ports at random, and EFA requires rules for all protocols.
+resource "aws_vpc_security_group_ingress_rule" "nodes" {
+  count = local.multi_node ? 1 : 0
+
+  security_group_id            = aws_security_group.this.id
+  description                  = "Nodes of multi-node jobs"
+  referenced_security_group_id = aws_security_group.this.id
+  ip_protocol                  = "-1"
+
+  tags = { Name = "${local.name}-nodes-in" }
+}
+
+resource "aws_vpc_security_group_egress_rule" "nodes" {
+  count = local.multi_node ? 1 : 0
+
+  security_group_id            = aws_security_group.this.id
+  description                  = "Nodes of multi-node jobs"
+  referenced_security_group_id = aws_security_group.this.id
+  ip_protocol                  = "-1"
+
+  tags = { Name = "${local.name}-nodes-out" }
+}
+
+resource "aws_placement_group" "this" {
+  count = var.placement_group ? 1 : 0
+
+  name     = local.name
+  strategy = "cluster"
+
+  tags = { Name = local.name }
+}
+
 resource "aws_launch_template" "this" {
   name                   = local.name
   description            = "Workers of the pool ${var.name} of Millgrid ${var.grid}"
@@ -111,6 +146,15 @@ resource "aws_launch_template" "this" {
     associate_public_ip_address = false
     security_groups             = [aws_security_group.this.id]
     delete_on_termination       = true
+    interface_type              = var.efa ? "efa" : null
+  }
+
+  dynamic "placement" {
+    for_each = aws_placement_group.this
+
+    content {
+      group_name = placement.value.name
+    }
   }
 
   metadata_options {
@@ -146,7 +190,7 @@ resource "aws_autoscaling_group" "this" {
   name                    = local.name
   min_size                = 0
   max_size                = var.max_size
-  vpc_zone_identifier     = values(var.subnets)
+  vpc_zone_identifier     = local.zone == null ? values(var.subnets) : [var.subnets[local.zone]]
   service_linked_role_arn = var.autoscaling_role_arn
 
   # Whatever AWS would do by itself, it could do to a machine with tasks.

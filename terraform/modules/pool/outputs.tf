@@ -8,6 +8,11 @@ output "security_group_id" {
   value       = aws_security_group.this.id
 }
 
+output "multi_node" {
+  description = "Whether its workers run multi-node jobs."
+  value       = local.multi_node
+}
+
 output "launch_template" {
   description = "The id and the current version of its launch template."
   value       = { id = aws_launch_template.this.id, version = aws_launch_template.this.latest_version }

@@ -61,6 +61,40 @@ variable "metrics_mode" {
   description = "Whether a scaling policy starts the machines, by the grid's metrics. Make the pool with `millgrid pool create --mode metrics` then."
 }
 
+variable "gangs" {
+  type        = bool
+  default     = false
+  description = "Whether the pool runs multi-node jobs. Its machines then reach each other on all ports, and so do all tasks on them."
+
+  validation {
+    condition     = !(var.gangs || var.placement_group || var.efa) || lookup(var.config, "sandbox_network", "") != "none"
+    error_message = "Multi-node jobs need a network; remove sandbox_network = none from `config`."
+  }
+}
+
+variable "placement_group" {
+  type        = bool
+  default     = false
+  description = "Whether the machines are in a cluster placement group, for lower latency. It implies `gangs`, and a single zone."
+}
+
+variable "efa" {
+  type        = bool
+  default     = false
+  description = "Whether each machine has an Elastic Fabric Adapter, which all instance types must support. It implies `gangs`, and a single zone."
+}
+
+variable "zone" {
+  type        = string
+  default     = null
+  description = "The only zone of the pool's machines; null: all zones, or the first one with `placement_group` or `efa`."
+
+  validation {
+    condition     = var.zone == null ? true : contains(keys(var.subnets), var.zone)
+    error_message = "Choose one of the grid's zones: ${join(", ", keys(var.subnets))}."
+  }
+}
+
 variable "max_size" {
   type        = number
   description = "The most machines at one time, those that are being stopped included."

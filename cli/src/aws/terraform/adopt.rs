@@ -50,6 +50,7 @@ fn method(resource_type: &str) -> Method {
         | "iam_instance_profile"
         | "iam_role"
         | "kms_alias"
+        | "placement_group"
         | "ssm_document"
         | "ssm_parameter" => Method::Attribute("name"),
         "s3_bucket" => Method::Attribute("bucket"),

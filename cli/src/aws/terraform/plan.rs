@@ -59,6 +59,9 @@ pub struct PoolFacts {
     pub vcpus: u32,
     /// Whether they are Spot instances.
     pub spot: bool,
+    /// Whether they run multi-node jobs.
+    #[serde(default)]
+    pub multi_node: bool,
     /// The least number.
     pub min_size: u32,
     /// The greatest number.

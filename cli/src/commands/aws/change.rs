@@ -168,7 +168,9 @@ fn details(settings: &Settings, facts: &Facts) -> Vec<String> {
     for (name, pool) in &facts.pools {
         let market = if pool.spot { "Spot" } else { "On-Demand" };
         let types = pool.instance_types.join(", ");
-        details.push(format!("Pool `{name}`: {} to {} {market} instances of {types}", pool.min_size, pool.max_size));
+        let (min, max) = (pool.min_size, pool.max_size);
+        let network = if pool.multi_node { ", which reach each other for multi-node jobs" } else { "" };
+        details.push(format!("Pool `{name}`: {min} to {max} {market} instances of {types}{network}"));
     }
     details.push(match &settings.allow[..] {
         [] => "Access: through a Session Manager tunnel; no public address".to_owned(),

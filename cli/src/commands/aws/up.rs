@@ -48,8 +48,9 @@ pub struct Args {
     /// Let this IPv4 network connect through a public load balancer; repeat it for up to 50; `none` removes the balancer
     #[arg(long, value_name = "CIDR", value_parser = settings::allow)]
     allow: Vec<Allow>,
-    /// A pool of workers; repeat it to list all pools [default: up to 10 Spot instances with 4 vCPUs]
-    #[arg(long, value_name = "NAME=TYPE:MIN..MAX[:spot]", value_parser = settings::pool)]
+    /// A pool of workers, with the options `spot`, `gangs` (for multi-node jobs), `placement_group`, `efa` and `zone=ZONE`;
+    /// repeat it to list all pools [default: up to 10 Spot instances with 4 vCPUs]
+    #[arg(long, value_name = "NAME=TYPE:MIN..MAX[:OPTION]", value_parser = settings::pool)]
     pool: Vec<(String, Pool)>,
     /// Directory of the Linux programs for the machines [default: the directory of this program]
     #[arg(long, value_name = "DIR", conflicts_with = "image")]

@@ -20,6 +20,16 @@ run "traces_alone_start_the_agent_on_coordinators_alone" {
   }
 }
 
+run "efa_needs_a_type_that_has_it" {
+  command = plan
+
+  variables {
+    pools = { mpi = { instance_types = ["m7i.large"], max_size = 4, efa = true } }
+  }
+
+  expect_failures = [data.aws_ec2_instance_type.this["m7i.large"]]
+}
+
 run "wrong_input_is_refused" {
   command = plan
 

@@ -55,6 +55,54 @@ run "machines_are_closed" {
     condition     = !strcontains(base64decode(aws_launch_template.this.user_data), "tasks-use-role")
     error_message = "Tasks reach the role when it is asked for."
   }
+
+  assert {
+    condition     = length(aws_vpc_security_group_ingress_rule.nodes) == 0 && !strcontains(base64decode(aws_launch_template.this.user_data), "multi_node")
+    error_message = "Workers don't reach each other by default."
+  }
+}
+
+run "nodes_reach_each_other_in_every_zone" {
+  command = plan
+
+  variables {
+    gangs = true
+  }
+
+  assert {
+    condition     = one(aws_vpc_security_group_ingress_rule.nodes).ip_protocol == "-1" && one(aws_vpc_security_group_egress_rule.nodes).ip_protocol == "-1"
+    error_message = "All protocols pass between the pool's machines."
+  }
+
+  assert {
+    condition     = strcontains(base64decode(aws_launch_template.this.user_data), "multi_node = true")
+    error_message = "Workers offer to run multi-node jobs."
+  }
+
+  assert {
+    condition     = length(aws_autoscaling_group.this.vpc_zone_identifier) == 2 && length(aws_placement_group.this) == 0
+    error_message = "Another zone is tried when one has no capacity."
+  }
+}
+
+run "efa_and_a_placement_group_keep_to_one_zone" {
+  command = plan
+
+  variables {
+    efa             = true
+    placement_group = true
+    zone            = "b"
+  }
+
+  assert {
+    condition     = aws_autoscaling_group.this.vpc_zone_identifier == toset(["subnet-2"]) && output.multi_node
+    error_message = "The pool runs multi-node jobs in the chosen zone."
+  }
+
+  assert {
+    condition     = aws_launch_template.this.network_interfaces[0].interface_type == "efa" && aws_launch_template.this.placement[0].group_name == "lab-cpu"
+    error_message = "Machines get the adapter and join the placement group."
+  }
 }
 
 run "all_machines_are_of_one_kind" {
@@ -133,7 +181,10 @@ run "what_cannot_be_is_refused" {
     sandbox        = "on"
     instance_types = []
     endpoint       = "grid.lab.internal:7070"
+    zone           = "c"
+    gangs          = true
+    config         = { sandbox_network = "none" }
   }
 
-  expect_failures = [var.max_size, var.instance_types, var.endpoint, var.sandbox]
+  expect_failures = [var.max_size, var.instance_types, var.endpoint, var.sandbox, var.zone, var.gangs]
 }
