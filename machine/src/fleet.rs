@@ -1,8 +1,8 @@
 //! The fleet of pools with Auto Scaling groups: what coordinators call as their `fleet_command` (`docs/operate/autoscaling.md`).
 //!
-//! `start` launches instances by the group's own template and names them. `stop` terminates instances and lowers the group's
-//! desired capacity, so that they aren't replaced. `list` names what the group has. `publish` sends the metrics of a pool in
-//! metrics mode, whose group grows by a scaling policy instead.
+//! `start` launches instances by the group's own template, in `MILLGRID_ZONE` if that is set, and names them. `stop`
+//! terminates instances and lowers the group's desired capacity, so that they aren't replaced. `list` names the group's
+//! instances and zones. `publish` sends the metrics of a pool in metrics mode, whose group grows by a scaling policy instead.
 
 mod group;
 mod launch;
@@ -72,6 +72,7 @@ async fn carry_out(Options { verb, pool, machines }: &Options) -> anyhow::Result
         Verb::List => {
             let described = group.existing().await?;
             group::staying(&described).for_each(|instance| println!("worker {instance}"));
+            described.availability_zones().iter().for_each(|zone| println!("zone {zone}"));
             if let Some(reason) = group.failed_launch(&described).await {
                 println!("trouble group `{}`: {reason}", group.name);
             }
@@ -101,7 +102,7 @@ async fn start(group: &Group, machines: &[String]) -> anyhow::Result<()> {
         bail!("`start` needs the name of a machine");
     }
     let request = format!("{} {}", variable("CLUSTER_ID").unwrap_or_default(), machines.join(" "));
-    let (instances, shortfall) = launch::launch(group, &request, machines.len()).await?;
+    let (instances, shortfall) = launch::launch(group, &request, machines.len(), variable("ZONE").as_deref()).await?;
     for (machine, instance) in machines.iter().zip(instances) {
         match machines.len() {
             1 => println!("worker {instance}"),

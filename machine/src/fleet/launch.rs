@@ -58,13 +58,21 @@ impl fmt::Display for Shortfall {
     }
 }
 
-/// Launches `count` instances, spread evenly over the zones that have capacity. `request` identifies the request.
+/// Launches `count` instances in `only_zone`, or else evenly over the zones that have capacity. `request` identifies the
+/// request.
 ///
 /// After an error, instances may have been launched. They aren't returned, so that the caller repeats the same request.
-pub async fn launch(group: &Group, request: &str, count: usize) -> anyhow::Result<(Vec<String>, Option<Shortfall>)> {
+pub async fn launch(
+    group: &Group,
+    request: &str,
+    count: usize,
+    only_zone: Option<&str>,
+) -> anyhow::Result<(Vec<String>, Option<Shortfall>)> {
     let mut open = in_turn(group.existing().await?.availability_zones.unwrap_or_default(), request);
+    open.retain(|zone| only_zone.is_none_or(|only| only == zone));
     if open.is_empty() {
-        bail!("group `{}` has no zones", group.name);
+        let zones = only_zone.map_or("zones".to_owned(), |zone| format!("zone `{zone}`"));
+        bail!("group `{}` has no {zones}", group.name);
     }
     let mut instances: Vec<String> = Vec::new();
     let mut shortfall = Shortfall { group: group.name.clone(), refusals: BTreeMap::new() };
