@@ -64,7 +64,10 @@ pub fn write(state: &State, record: &Record) -> Result<(), Failure> {
         write_one(state, name, &coordinator)?;
     }
     for (number, name) in record.worker_names().into_iter().enumerate() {
-        write_one(state, &name, &worker(state, record, &share, &name, number)?)?;
+        let mut worker = worker(state, record, &share, &name, number)?;
+        // The zones are only labels here, so a multi-node job may span them.
+        worker["labels"]["multi_node_zone"] = "dev".into();
+        write_one(state, &name, &worker)?;
     }
     for folder in [state.logs(), state.secrets(), state.s3().join("dev")] {
         fs::create_dir_all(&folder).map_err(Failure::file("make", folder))?;
@@ -100,6 +103,7 @@ pub fn worker(state: &State, record: &Record, share: &Share, name: &str, number:
         "input_servers": ["https://localhost:*", "https://127.0.0.1:*"],
         "secrets_dir": text(state.secrets())?,
         "labels": { "zone": ZONES[number % ZONES.len()], "instance_type": INSTANCE_TYPE },
+        "multi_node": true,
     });
     if !record.sandbox {
         // Tasks see their caller's files, whoever that is.
