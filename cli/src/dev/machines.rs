@@ -112,6 +112,9 @@ fn start_one(state: &State, pool: &str, name: &str) -> Result<(), Failure> {
     let mut worker = settings::worker(state, &record, &share, name, 0)?;
     worker["pool"] = pool.into();
     worker["labels"]["machine"] = name.into();
+    if let Some(zone) = env::var("MILLGRID_ZONE").ok().filter(|zone| !zone.is_empty()) {
+        worker["labels"]["zone"] = zone.into();
+    }
     worker["cpus"] = number("CPUS").unwrap_or(record.worker_cpus.into()).into();
     if let Some(memory_mib) = number("MEMORY_MIB").filter(|size| *size > 0.0) {
         worker["memory"] = format!("{memory_mib}M").into();

@@ -9,7 +9,14 @@ use std::collections::BTreeSet;
 
 use proto::internal::{Tick, command::Command};
 
-use self::{declarations::PoolDeclarations, declared::Declared, fleet::FleetDone, orders::Orders, status::Look};
+use self::{
+    declarations::PoolDeclarations,
+    declared::Declared,
+    fleet::{FleetDone, FleetTask},
+    launches::Launches,
+    orders::Orders,
+    status::Look,
+};
 use crate::{core::context::Context, raft::proposals::Waiter};
 
 mod batches;
@@ -18,6 +25,7 @@ mod declared;
 mod demand;
 mod explain;
 pub(crate) mod fleet;
+mod launches;
 mod orders;
 mod status;
 mod stuck;
@@ -41,6 +49,7 @@ pub(crate) struct Pools {
     declared: Declared,
     orders: Orders,
     needs: Needs,
+    launches: Launches,
     looked_ms: u64,
     /// At the last look: the number of the next machine, and whether no task was queued or running.
     seen: (u64, bool),
@@ -74,14 +83,17 @@ impl Pools {
         let hears_all = !unheard || context.now_ms() >= since_ms + HEARING_MS;
         let names = context.state().pool_names().into_iter().chain(context.state().deleted_pool_names());
         let mut looks: Vec<Look> = names.filter_map(|name| Look::at(context, name)).collect();
+        looks.sort_by_key(Look::expense);
+        self.needs.gangs = self.launches.survey(context, heard, &looks);
+        self.launches.review(context, &mut self.needs, &looks);
         for look in &looks {
             self.orders.carry_out(context, &mut self.needs, look, heard);
             self.needs.shrink(context, look, since_ms == self.looked_ms);
-            self.needs.note_progress(context.now_ms(), look);
+            self.needs.note_progress(context, look);
         }
         self.keep_time(context, &looks);
-        if hears_all {
-            looks.sort_by_key(Look::expense);
+        // One command takes the next machine numbers, so a look starts machines for one purpose.
+        if hears_all && !launches::act(context, &mut self.needs, &looks) {
             self.needs.grow_one(context, heard, &looks);
         }
         for look in looks.iter().filter(|look| look.terms.metrics) {
@@ -120,6 +132,11 @@ impl Pools {
 
     /// Handles the results of one call of the fleet.
     pub(crate) fn done(&mut self, context: &mut Context, done: Vec<FleetDone>) {
+        if let Some(FleetDone { order, result, zones, .. }) = done.first()
+            && (!zones.is_empty() || (order.task == FleetTask::List && result.is_ok()))
+        {
+            self.launches.heard_of(&order.pool, &order.group, zones);
+        }
         self.orders.done(context, &mut self.needs, done);
     }
 

@@ -10,6 +10,7 @@ mod ends;
 mod gangs;
 mod grants;
 mod hold;
+mod launches;
 mod needs;
 mod pools;
 mod publications;
@@ -79,6 +80,7 @@ macro_rules! commands {
                 self.admit_since(match command {
                     Command::CreateToken(create) if !create.name.is_empty() => Feature::NamedTokens.since(),
                     Command::CreateToken(create) if !create.labels.is_empty() => Feature::TokenLabels.since(),
+                    Command::StartMachines(start) if start.job_id != 0 => Feature::Gangs.since(),
                     Command::SetPool(set) if set.auto_idle => Feature::AutoIdle.since(),
                     Command::SetPool(set) if pools::has_newer_fields(set) => Feature::PoolLabels.since(),
                     $(Command::$command(_) => $rules,)*
@@ -146,6 +148,7 @@ commands! {
     SetPool (request)       since 5: admit_pool,         set_pool;
     DeclarePool             since 8: admit_declaration,  declare_pool;
     StartMachines           since 5: admit_always,       start_machines;
+    AbandonLaunch           since 8: admit_always,       abandon_launch;
     RetireMachine           since 5: admit_always,       retire_machine;
     ForgetMachine           since 5: admit_always,       forget_machine;
     NameMachine             since 5: admit_always,       name_machine;

@@ -50,8 +50,10 @@ pub use job::Tombstone;
 pub use outbox::{Outbox, Unsent};
 pub use outcome::{Applied, Decided, End, Event, Outcome, SessionEnd, Verdict};
 pub use owners::{Holdings, share};
-pub use plan::{Cursor, Deferred, Demand, Holders, Locality, Plan, plan, plan_near, plan_with};
-pub use pools::{GroupTerms, MachineView, PoolTerms};
+pub use plan::{
+    Cursor, Deferred, Demand, GangDemand, Holders, Locality, Offer, Plan, WantedLaunch, plan, plan_near, plan_with,
+};
+pub use pools::{GroupTerms, Launch, MachineView, PoolTerms, Shortage};
 pub use proto::limits;
 pub use rejection::{Code, Rejection};
 pub use requests::Note;

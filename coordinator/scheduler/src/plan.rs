@@ -10,6 +10,7 @@ mod ahead;
 mod backfill;
 mod gangs;
 mod lanes;
+mod launches;
 mod locality;
 mod machines;
 mod packing;
@@ -30,6 +31,7 @@ use proto::{
 };
 
 pub(crate) use self::lanes::rank_of;
+pub use self::launches::{GangDemand, Offer, WantedLaunch};
 pub use self::locality::{Holders, Locality};
 pub use self::machines::{Deferred, Demand};
 use self::{

@@ -15,8 +15,10 @@ use proto::{
 
 use crate::{Feature, State, limits, queue::take, session::WorkerDescriptor, shape::Shape};
 
+mod launches;
 mod views;
 
+pub use launches::{Launch, Shortage};
 pub use views::{GroupTerms, MachineView, PoolTerms};
 
 /// The default idle time of a machine before rules 7: 5 minutes.
@@ -56,6 +58,8 @@ pub(crate) struct Pool {
     pub declaration: Option<Arc<PoolDeclaration>>,
     /// The pool exists only by its declaration, so one `pool create` may still follow and set it up.
     pub accepts_create: bool,
+    /// The last failed launch of each group and zone, sorted by these.
+    pub shortages: Vec<Shortage>,
 }
 
 // A declaration holds no floating-point number, but prost doesn't derive `Eq` for it.
@@ -84,12 +88,16 @@ pub(crate) struct Machine {
     pub joined: bool,
     /// The machine is to be stopped, and gets no more tasks.
     pub retired: bool,
+    /// Set if the machine was requested for a multi-node job.
+    pub launch: Option<Arc<Launch>>,
 }
 
 /// The label by which a worker names its machine, if their names differ.
 pub(crate) const MACHINE_LABEL: &str = "machine";
+/// The label by which a worker names its zone.
+pub(crate) const ZONE_LABEL: &str = "zone";
 /// Labels of a worker that say nothing about the next machine of its group.
-const VARYING_LABELS: [&str; 2] = [MACHINE_LABEL, "zone"];
+const VARYING_LABELS: [&str; 2] = [MACHINE_LABEL, ZONE_LABEL];
 /// The label by which a worker names its instance type.
 pub(crate) const TYPE_LABEL: &str = "instance_type";
 
@@ -136,6 +144,7 @@ impl Pool {
             stopped: OrdMap::new(),
             declaration: None,
             accepts_create: false,
+            shortages: Vec::new(),
         }
     }
 
@@ -188,8 +197,9 @@ impl Pool {
     pub fn next_worker(&self, name: &str, group: &Group) -> WorkerDescriptor {
         let mut labels = (*group.labels).clone();
         if labels.is_empty() {
-            // No worker of the group was seen yet. A job with an image or an archive must be able to start the first.
-            labels.extend([proto::image::LABEL, proto::archives::LABEL].map(|name| (name.to_owned(), "on".to_owned())));
+            // No worker of the group was seen yet. A job that needs one of these features must be able to start the first.
+            let features = [proto::image::LABEL, proto::archives::LABEL, proto::gang::LABEL];
+            labels.extend(features.map(|name| (name.to_owned(), "on".to_owned())));
         }
         labels.extend((*self.labels).clone());
         let capacity = Some(group.shape().into());
@@ -274,6 +284,7 @@ pub(crate) fn write((name, pool): (&Arc<str>, &Pool)) -> state_header::Pool {
         retired: machine.retired,
         joined: machine.joined,
         group: machine.group.to_string(),
+        launch: machine.launch.as_deref().cloned(),
     };
     state_header::Pool {
         name: name.to_string(),
@@ -291,6 +302,7 @@ pub(crate) fn write((name, pool): (&Arc<str>, &Pool)) -> state_header::Pool {
         prices: pool.prices.iter().map(price).collect(),
         declaration: pool.declaration.as_deref().cloned(),
         accepts_create: pool.accepts_create,
+        shortages: pool.shortages.clone(),
     }
 }
 
@@ -304,7 +316,10 @@ pub(crate) fn read(written: state_header::Pool) -> (Arc<str>, Pool) {
     let machine = |one: state_header::Machine| {
         let worker = (!one.worker.is_empty()).then(|| one.worker.into());
         let (joined, retired, group) = (one.joined, one.retired, one.group.into());
-        (Arc::from(one.name), Machine { since_ms: one.since_ms, group, worker, joined, retired })
+        (
+            Arc::from(one.name),
+            Machine { since_ms: one.since_ms, group, worker, joined, retired, launch: one.launch.map(Arc::new) },
+        )
     };
     let pool = Pool {
         min: written.min,
@@ -321,6 +336,7 @@ pub(crate) fn read(written: state_header::Pool) -> (Arc<str>, Pool) {
         machines: written.machines.into_iter().map(machine).collect(),
         declaration: written.declaration.map(Arc::new),
         accepts_create: written.accepts_create,
+        shortages: written.shortages,
     };
     (written.name.into(), pool)
 }

@@ -4,7 +4,8 @@
 //! ends with 0. Both must be idempotent: starting a running machine or stopping a missing one succeeds. The machine's
 //! capacity is in `MILLGRID_MACHINE_CPUS`, `_MEMORY_MIB`, `_GPUS` and `_SCRATCH_GIB`.
 //!
-//! `MILLGRID_CLUSTER_ID` tells one grid from another.
+//! `MILLGRID_CLUSTER_ID` tells one grid from another. `MILLGRID_ZONE` names the zone of a multi-node job's machines, and any
+//! call may name the possible zones in lines `zone NAME`.
 //!
 //! For pools with Auto Scaling groups `MILLGRID_MACHINE_GROUP` names the group, and lines `worker NAME` on standard
 //! output are read: after `start` the name under which the machine's worker will join, which `stop` finds in
@@ -129,6 +130,7 @@ impl Answer {
             Some(_) => self.output.lines().any(|line| line == "retry").then_some(FleetHint::Retry),
             None => self.lines("trouble").last().map(|why| FleetHint::Trouble(shortened(why))),
         };
+        let zones: Vec<String> = self.lines("zone").filter(|name| is_zone(name)).map(str::to_owned).collect();
         let is_batch = orders.len() > 1;
         let result_of = |machine: &str| {
             let mut named = self.lines("machine").map(str::split_whitespace);
@@ -143,7 +145,12 @@ impl Answer {
         };
         orders
             .into_iter()
-            .map(|order| FleetDone { result: result_of(&order.machine), hint: hint.clone(), order })
+            .map(|order| FleetDone {
+                result: result_of(&order.machine),
+                hint: hint.clone(),
+                zones: zones.clone(),
+                order,
+            })
             .collect()
     }
 }
@@ -152,6 +159,11 @@ impl Answer {
 fn joined(orders: &[FleetOrder], field: fn(&FleetOrder) -> &str) -> String {
     let words = orders.iter().map(field).map(|word| if word.is_empty() && orders.len() > 1 { "-" } else { word });
     words.collect::<Vec<_>>().join(" ")
+}
+
+/// Whether a worker could have this name as its label `zone`.
+fn is_zone(name: &str) -> bool {
+    (1..=proto::limits::LABEL_BYTES).contains(&name.len()) && !name.contains(char::is_control)
 }
 
 fn shortened(reason: &str) -> String {
@@ -172,6 +184,7 @@ fn command_of(command: &str, orders: &[FleetOrder]) -> Command {
     process
         .args(["-c", &format!("{command} \"$@\""), "sh", verb, &order.pool])
         .args(orders.iter().map(|order| &order.machine).filter(|machine| !machine.is_empty()))
+        .env("MILLGRID_ZONE", &order.zone)
         .env("MILLGRID_MACHINE_GROUP", &order.group)
         .env("MILLGRID_MACHINE_WORKER", joined(orders, |order| &order.worker))
         .env("MILLGRID_MACHINE_CPUS", cpus.trim_end_matches('0').trim_end_matches('.'))
@@ -270,6 +283,7 @@ mod tests {
             group: String::new(),
             machine: machine.to_owned(),
             worker: worker.to_owned(),
+            zone: String::new(),
             capacity: proto::v1::Capacity::default(),
         };
         let orders = [("cpu-1", ""), ("cpu-10", "i-9")].map(order).to_vec();
@@ -302,14 +316,15 @@ mod tests {
             group: text("asg 1"),
             machine: text("cpu-1"),
             worker: String::new(),
+            zone: text("a"),
             capacity,
         };
         let folder = tempfile::tempdir().expect("there is room");
         let file = folder.path().join("said");
-        let said = r#"$* $MILLGRID_MACHINE_CPUS $MILLGRID_MACHINE_GROUP"#;
+        let said = r#"$* $MILLGRID_MACHINE_CPUS $MILLGRID_MACHINE_GROUP $MILLGRID_ZONE"#;
         let command = format!("f() {{ echo \"{said}\" > {}; echo started; echo worker i-1; }}; f", file.display());
         assert_eq!(run(&command, &order).await, Ok(vec![text("i-1")]));
-        assert_eq!(std::fs::read_to_string(file).ok().as_deref(), Some("start cpu cpu-1 2.5 asg 1\n"));
+        assert_eq!(std::fs::read_to_string(file).ok().as_deref(), Some("start cpu cpu-1 2.5 asg 1 a\n"));
         let stop = FleetOrder { task: FleetTask::Stop, worker: text("i-1"), ..order.clone() };
         let refused = run("f() { echo \"no $1 of $MILLGRID_MACHINE_WORKER\" >&2; echo >&2; exit 3; }; f", &stop).await;
         assert_eq!(refused, Err(text("no stop of i-1")));
@@ -317,6 +332,7 @@ mod tests {
         let list = FleetOrder { task: FleetTask::List, machine: String::new(), ..order };
         let listed = run("f() { echo worker $1; echo worker $#; }; f", &list).await;
         assert_eq!(listed, Ok(vec![text("list"), text("2")]));
+        assert_eq!(call("echo zone a; echo zone ' '; echo zone b; :", vec![list.clone()]).await[0].zones, ["a", "b"]);
         // Output beyond the limit is still drained.
         assert_eq!(run("yes | head -c 3000000; :", &list).await, Ok(vec![]));
         // A background child keeps the pipes open.

@@ -12,6 +12,7 @@ enum Kind<'a> {
     Start {
         group: &'a str,
         requested_ms: u64,
+        launch: Option<u64>,
         block: u64,
     },
     Stop {
@@ -42,5 +43,6 @@ fn kind(machine: &MachineView, size: usize) -> Kind<'_> {
         return Kind::Stop { group };
     }
     let number: u64 = machine.name.rsplit_once('-').and_then(|(_, number)| number.parse().ok()).unwrap_or_default();
-    Kind::Start { group, requested_ms: machine.since_ms, block: number.saturating_sub(1) / size.max(1) as u64 }
+    let launch = machine.launch.as_ref().map(|launch| launch.first);
+    Kind::Start { group, requested_ms: machine.since_ms, launch, block: number.saturating_sub(1) / size.max(1) as u64 }
 }

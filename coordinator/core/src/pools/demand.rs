@@ -9,7 +9,7 @@ use proto::{
     internal::{RetireMachine, StartMachines, command::Command},
     v1::{self, PoolDecision},
 };
-use scheduler::{Deferred, Demand};
+use scheduler::{Deferred, Demand, GangDemand};
 
 use super::{
     status::{Look, tell},
@@ -32,9 +32,9 @@ const LOOK_STEPS: usize = 2_000;
 /// A job that has waited for so many times the pool's backlog is overdue in a pool of any size.
 const OVERDUE_BACKLOGS: u64 = 15;
 /// The back-off of a group after one of its machines failed to start.
-const REST_MS: u64 = 30_000;
+pub(super) const REST_MS: u64 = 30_000;
 /// The longest back-off; the back-off doubles with each further failed start.
-const LONGEST_REST_MS: u64 = 240_000;
+pub(super) const LONGEST_REST_MS: u64 = 240_000;
 /// Decisions that are kept of a pool.
 const DECISIONS: usize = 20;
 /// CloudWatch's shortest period for an alarm.
@@ -47,6 +47,8 @@ pub(crate) struct Needs {
     idle_since_ms: BTreeMap<String, u64>,
     by_name: BTreeMap<String, Known>,
     round: Round,
+    /// The needs of multi-node jobs, as of this look.
+    pub(super) gangs: GangDemand,
 }
 
 #[derive(Debug, Default)]
@@ -115,7 +117,9 @@ impl Needs {
             }
             let lack = self.lack(context, heard, (look, group));
             if look.terms.metrics {
-                self.ask_policy(context, look, lack.map_or(0, |lack| lack.more));
+                let launches = self.gangs.launches.iter().filter(|launch| launch.pool == look.name);
+                let for_gangs: u32 = launches.map(|launch| launch.count).sum();
+                self.ask_policy(context, look, for_gangs + lack.map_or(0, |lack| lack.more));
             } else if let Some(lack) = lack {
                 // The work may have come after the earlier groups had their turn.
                 if first > 0 && !is_repeated {
@@ -136,7 +140,7 @@ impl Needs {
         known.taken = look.taken();
         known.rests.retain(|_, (until_ms, _)| now_ms < *until_ms);
         // Retired machines that are not stopped yet also count against the maximum.
-        let room = terms.max.saturating_sub(machines.len() as u32);
+        let room = terms.max.saturating_sub(machines.len() as u32 + self.gangs.held.get(name).unwrap_or(&0));
         let demand = match room == 0 || state.backlog().queued_tasks == 0 {
             true => Demand::default(),
             false => state.demand(heard, &self.round.deferred, name, group, room.min(AT_ONCE)),
@@ -156,6 +160,7 @@ impl Needs {
         let overdue_ms = overdue_ms(boot_ms, terms.backlog_ms, serving);
         let is_overdue = |submit_ms: &&i64| waited && context.wall_ms().abs_diff(**submit_ms) >= overdue_ms;
         let mut worth = (demand.machines.iter().filter(is_overdue).count() as u32).max(u32::from(serving == 0));
+        worth = worth.max(demand.urgent);
         if worth < useful {
             let (_, work_ms) = state.work_for_a_machine(name, group, context.log_ms());
             let machines = u32::try_from(work_ms.div_ceil(boot_ms.max(terms.backlog_ms))).unwrap_or(u32::MAX);
@@ -186,7 +191,8 @@ impl Needs {
             };
             self.decide(context, name, (count, count + more), why);
         }
-        let start = StartMachines { pool: name.clone(), first, count: more, group: group.to_owned() };
+        let start =
+            StartMachines { pool: name.clone(), first, count: more, group: group.to_owned(), ..Default::default() };
         context.propose_urgent(Command::StartMachines(start), Waiter::Nobody);
     }
 
@@ -203,7 +209,8 @@ impl Needs {
         let patience_ms = idle_ms.max(LEAST_IDLE_MS);
         let mut idle = Vec::new();
         for machine in look.kept() {
-            if !machine.idle {
+            let is_awaited = machine.is_reserved || machine.session.is_some_and(|id| self.gangs.spared.contains(&id));
+            if !machine.idle || (is_awaited && !machine.draining) {
                 self.idle_since_ms.remove(&machine.name);
                 continue;
             }
@@ -351,10 +358,15 @@ impl Needs {
         self.by_name.retain(|name, _| context.state().pool_terms(name).is_some());
     }
 
-    pub(super) fn note_progress(&mut self, now_ms: u64, look: &Look) {
+    pub(super) fn note_progress(&mut self, context: &Context, look: &Look) {
+        let is_short = context.state().shortages(&look.name).iter().any(|one| context.log_ms() < one.until_ms);
         if let Some(known) = self.by_name.get_mut(&look.name) {
             known.never_joined &= look.machines.iter().all(|machine| machine.session.is_none());
-            known.stuck.note(now_ms, &look.machines, known.lacking > 0 || !known.rests.is_empty());
+            known.stuck.note(
+                context.now_ms(),
+                &look.machines,
+                is_short || known.lacking > 0 || !known.rests.is_empty(),
+            );
         }
     }
 
@@ -367,6 +379,7 @@ impl Needs {
     pub(crate) fn view(&self, pool: v1::Pool) -> v1::Pool {
         let Some(known) = self.by_name.get(&pool.name) else { return pool };
         let useful = known.useful.values().max().copied().unwrap_or_default();
+        let useful = useful + self.gangs.held.get(&pool.name).unwrap_or(&0);
         v1::Pool { needed: known.taken + useful, decisions: known.decisions.iter().cloned().collect(), ..pool }
     }
 

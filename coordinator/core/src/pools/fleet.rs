@@ -18,6 +18,8 @@ pub struct FleetOrder {
     pub machine: String,
     /// The name of the machine's worker, if the fleet has reported it; else empty.
     pub worker: String,
+    /// The zone in which a machine of a multi-node job must be started; else empty.
+    pub zone: String,
     /// The machine's capacity, as far as it is known.
     pub capacity: Capacity,
 }
@@ -55,6 +57,8 @@ pub struct FleetDone {
     pub result: Result<Vec<String>, String>,
     /// What else the fleet has said.
     pub hint: Option<FleetHint>,
+    /// The zones in which the fleet can start machines of the order's group, if it has named them.
+    pub zones: Vec<String>,
 }
 
 /// A fleet's remark on a result.

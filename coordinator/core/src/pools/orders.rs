@@ -8,6 +8,7 @@ use scheduler::MachineView;
 use super::{
     batches::batches,
     demand::{Needs, retire},
+    launches::abandon,
     status::{Look, tell, tell_batch},
 };
 use crate::{
@@ -146,10 +147,22 @@ impl Orders {
             if machine.group.is_empty() && context.state().has_strangers(pool) {
                 let why = "a worker of this pool doesn't say on which machine it is; give it the label `machine`";
                 needs.decide(context, pool, (count, count), why.to_owned());
+            } else if machine.launch.is_some() {
+                abandon(context, needs, look, machine, "its worker never joined");
             } else {
                 needs.never_joined(context, (pool, count), name);
             }
             return false;
+        }
+        // A launch may be given up while some of its starts are under way. A stop must name the instance that they bring.
+        let start = self.by_machine.get(name).filter(|order| order.starts && !starts && machine.launch.is_some());
+        match start.map(|order| &order.stage) {
+            Some(OrderState::Asked { .. }) => return false,
+            Some(OrderState::Done(Some(worker))) if machine.worker.is_none() => {
+                name_machine(context, look, &machine.group, name, worker.clone());
+                return false;
+            }
+            _ => {}
         }
         match self.by_machine.get(name).filter(|order| order.starts == starts).map(|order| &order.stage) {
             Some(OrderState::Asked { .. }) => {}
@@ -208,7 +221,7 @@ impl Orders {
     }
 
     fn listed(&mut self, context: &mut Context, needs: &mut Needs, look: &Look, done: FleetDone) {
-        let FleetDone { order, result, hint } = done;
+        let FleetDone { order, result, hint, .. } = done;
         match result {
             Ok(workers) => {
                 let trouble = if let Some(FleetHint::Trouble(why)) = hint { Some(why) } else { None };
@@ -239,7 +252,11 @@ impl Orders {
             machine.group == group && machine.session.is_none() && was_there && is_missing
         };
         for machine in look.kept().filter(is_gone) {
-            needs.replace(context, (&look.name, look.count()), &machine.name, "its instance is gone");
+            if machine.launch.is_some() && !machine.joined {
+                abandon(context, needs, look, machine, "its instance is gone");
+            } else {
+                needs.replace(context, (&look.name, look.count()), &machine.name, "its instance is gone");
+            }
         }
     }
 }
@@ -250,7 +267,7 @@ fn started(context: &mut Context, needs: &mut Needs, look: &Look, group: &str, r
     if !succeeded.is_empty() {
         needs.started(&look.name, group);
     }
-    let Some(FleetDone { order: first, result: Err(why), hint }) = failed.first().copied() else { return };
+    let Some(FleetDone { order: first, result: Err(why), hint, .. }) = failed.first().copied() else { return };
     // The names enter the log together with the failures. Otherwise the next leader would start the rest as a new batch.
     for FleetDone { order, result, .. } in succeeded {
         if let Some(worker) = result.iter().flatten().next() {
@@ -259,6 +276,9 @@ fn started(context: &mut Context, needs: &mut Needs, look: &Look, group: &str, r
     }
     if *hint == Some(FleetHint::Retry) {
         return needs.retry(context, look, group, why);
+    }
+    if let Some(machine) = look.machines.iter().find(|one| one.name == first.machine && one.launch.is_some()) {
+        return abandon(context, needs, look, machine, &format!("it couldn't be started: {why}"));
     }
     needs.rest(&look.name, group, context.now_ms(), why);
     let reason = format!("it couldn't be started: {why}");

@@ -60,6 +60,12 @@ pub(super) fn tell_batch(context: &mut Context, look: &Look, batch: &[&MachineVi
     let orders = batch.iter().map(|machine| FleetOrder {
         machine: machine.name.clone(),
         worker: machine.worker.clone().unwrap_or_default(),
+        zone: machine
+            .launch
+            .as_ref()
+            .filter(|_| !machine.retired)
+            .map(|launch| launch.zone.clone())
+            .unwrap_or_default(),
         ..order(look, if machine.retired { FleetTask::Stop } else { FleetTask::Start }, &machine.group)
     });
     context.emit(Effect::Fleet(orders.collect()));
@@ -73,6 +79,7 @@ fn order(look: &Look, task: FleetTask, group: &str) -> FleetOrder {
         group: group.to_owned(),
         machine: String::new(),
         worker: String::new(),
+        zone: String::new(),
         capacity: known.and_then(|group| group.machine).unwrap_or_default(),
     }
 }

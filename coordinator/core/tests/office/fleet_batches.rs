@@ -30,6 +30,7 @@ fn answer(office: &mut Office, call: &[FleetOrder], started: usize, why: &str, h
         order: order.clone(),
         result: if position < started { Ok(vec![format!("i-{position}")]) } else { Err(why.to_owned()) },
         hint: hint.cloned(),
+        zones: Vec::new(),
     });
     office.step(Input::Fleet(done.collect()));
 }

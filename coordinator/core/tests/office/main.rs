@@ -5,6 +5,7 @@
 mod access;
 mod archives;
 mod bounds;
+mod cloud;
 mod declared_pools;
 mod disk;
 mod fleet_batches;
@@ -16,6 +17,7 @@ mod marks;
 mod office;
 mod old_workers;
 mod one_caller;
+mod pool_launches;
 mod pools;
 mod sample;
 mod streams;

@@ -45,6 +45,7 @@ fn done(office: &mut Office, machine: &str, starts: bool, error: Option<&str>) {
         group: String::new(),
         machine: machine.to_owned(),
         worker: String::new(),
+        zone: String::new(),
         capacity: MACHINE,
     };
     answer(office, order, error.map_or(Ok(&[]), Err));
@@ -52,7 +53,7 @@ fn done(office: &mut Office, machine: &str, starts: bool, error: Option<&str>) {
 
 pub fn answer(office: &mut Office, order: FleetOrder, result: Result<&[&str], &str>) {
     let result = result.map(strings).map_err(str::to_owned);
-    office.step(Input::Fleet(vec![FleetDone { order, result, hint: None }]));
+    office.step(Input::Fleet(vec![FleetDone { order, result, hint: None, zones: Vec::new() }]));
 }
 
 fn join(office: &mut Office, call: u64, machine: &str) {

@@ -84,7 +84,7 @@ impl World<'_> {
         };
         let result = if fault.is_none() { Ok(done) } else { Err("the fleet has a bad day".to_owned()) };
         let late_ms = self.faults.late_ms(&mut self.chance);
-        self.after(late_ms, Event::Done(FleetDone { order, result, hint: None }, term));
+        self.after(late_ms, Event::Done(FleetDone { order, result, hint: None, zones: Vec::new() }, term));
     }
 
     /// Starts a machine; idempotent. In a group, AWS recognizes a repeated launch by its token, even after the instance

@@ -13,7 +13,7 @@ use crate::{
     job::{Fact, Lease},
     limits,
     outcome::SessionEnd,
-    pools::{MACHINE_LABEL, Machine, Pool, TYPE_LABEL, pool_of},
+    pools::{Launch, MACHINE_LABEL, Machine, Pool, TYPE_LABEL, pool_of},
     requirements::{POOL, QUEUE_LABEL},
     session::WorkerDescriptor,
     shape::Shape,
@@ -184,14 +184,19 @@ impl Step<'_> {
         };
         // Retired machines count towards the maximum too: they cost money until they are stopped.
         let count = start.count.min(pool.max.saturating_sub(pool.machines.len() as u32));
+        if start.job_id != 0 && count < start.count {
+            return Outcome::Count(0);
+        }
+        let launch = Launch { first: start.first, count, job_id: start.job_id, zone: start.zone.clone() };
+        let launch = (start.job_id != 0).then(|| Arc::new(launch));
         let mut left = count;
         while left > 0 {
             let name: Arc<str> = format!("{}-{next_machine}", start.pool).into();
             *next_machine += 1;
             // A worker that no pool started may already have this name.
             if !indexes.workers.contains_key(&name) {
-                let group = start.group.as_str().into();
-                pool.machines.insert(name, Machine { since_ms: *time_ms, group, ..Machine::default() });
+                let (group, launch) = (start.group.as_str().into(), launch.clone());
+                pool.machines.insert(name, Machine { since_ms: *time_ms, group, launch, ..Machine::default() });
                 left -= 1;
             }
         }

@@ -1,11 +1,16 @@
 //! A pool's demand for more machines, found by planning as if they had already joined.
 
-use std::{collections::BTreeSet, iter::repeat_n};
+use std::{collections::BTreeSet, iter::repeat_n, sync::Arc};
 
-use proto::internal::GrantRun;
+use proto::internal::{GrantRun, OrdinalRange};
 
-use super::{Cursor, Planner};
-use crate::{State, job::Job, session::WorkerDescriptor};
+use super::{Cursor, Planner, Worker};
+use crate::{
+    State,
+    job::Job,
+    pools::{Group, Pool},
+    session::WorkerDescriptor,
+};
 
 /// Steps of one such plan, beside one look at each worker.
 const BUDGET: usize = 6_000;
@@ -19,6 +24,8 @@ const UNKNOWN_MS: u64 = 600_000;
 pub struct Demand {
     /// For each further machine that would start something at once: when its first job was submitted, by the wall clock.
     pub machines: Vec<i64>,
+    /// The number of these machines whose first job could evict other tasks, and so doesn't wait in a backlog.
+    pub urgent: u32,
     /// The cost of the computation, in steps of the planner.
     pub steps: usize,
 }
@@ -37,17 +44,22 @@ pub struct Deferred {
 impl State {
     /// The machines of a pool's group, `most` at most, that would start a task for which neither the workers that are `heard`
     /// nor the machines that boot or are `deferred` have room. A group whose size is unknown is asked for one machine.
+    /// Tasks that are being evicted count as queued. Multi-node jobs are left to [`Self::gang_demand`].
     ///
     /// The cost is that of two plans at most, however many tasks are queued.
     pub fn demand(&self, heard: &BTreeSet<u64>, deferred: &[Deferred], name: &str, group: &str, most: u32) -> Demand {
         let found = self.pools.get(name).and_then(|pool| Some((pool, pool.group(group)?)));
         let Some((pool, group)) = found else { return Demand::default() };
         let most = if group.machine.is_none() { most.min(1) } else { most } as usize;
-        let (mut booting, next) = (self.booting(), pool.next_worker(name, group));
+        let (mut booting, mut next) = (self.booting(), pool.next_worker(name, group));
         booting.extend(deferred.iter().filter_map(|some| {
             let pool = self.pools.get(&*some.pool)?;
             Some((pool.next_worker(&some.pool, pool.group(&some.group)?), some.machines as usize))
         }));
+        if self.indexes.ready.keys().any(|bucket| bucket.ask.nodes > 0) {
+            let expected = booting.iter_mut().map(|(about, _)| about).chain([&mut next]);
+            expected.for_each(|about| _ = about.labels.remove(proto::gang::LABEL));
+        }
         let booting = booting.iter().flat_map(|(about, count)| repeat_n(about, *count));
         let first_new = self.next_session() + booting.clone().count() as u64;
         // The planner fills machines of pools one after the other, and takes the new ones last.
@@ -61,7 +73,21 @@ impl State {
             steps += more_steps;
             firsts.truncate(tasks(&grants).saturating_sub(tasks(&without)));
         }
-        Demand { machines: firsts.iter().map(|job| job.created_ms).collect(), steps }
+        let urgent = firsts.iter().filter(|job| self.has_grounds(job)).count() as u32;
+        Demand { machines: firsts.iter().map(|job| job.created_ms).collect(), urgent, steps }
+    }
+
+    /// A pool that is growing or could grow for a job, with its boot time.
+    pub(crate) fn pool_that_grows_for(&self, job: &Job) -> Option<(&str, u64)> {
+        let (ask, needed) = (&*job.terms.ask, job.terms.ask.nodes.max(1) as usize);
+        let grows = |(name, pool): &(&Arc<str>, &Pool)| {
+            let suits = |group: &&Group| ask.shape_on(&pool.next_worker(name, group)).is_some();
+            let groups: Vec<&str> = pool.groups.iter().filter(suits).map(|group| &*group.name).collect();
+            let booting = pool.machines.values().filter(|machine| machine.boots() && groups.contains(&&*machine.group));
+            let room = (pool.max as usize).saturating_sub(pool.machines.len());
+            !groups.is_empty() && (room >= needed || room + booting.count() >= needed)
+        };
+        self.pools.iter().find(grows).map(|(name, pool)| (&**name, pool.boot_ms))
     }
 
     /// The grants of a plan with more workers, and its steps.
@@ -76,6 +102,7 @@ impl State {
         planner.steps = budget;
         planner.take_up_reservations();
         planner.fill(&Cursor::default());
+        planner.place_victims();
         (planner.grants, planner.workers.len() + budget - planner.steps)
     }
 
@@ -85,7 +112,7 @@ impl State {
         let next = self.pools.get(name).and_then(|pool| Some(pool.next_worker(name, pool.group(group)?)));
         let Some(next) = next else { return (0, 0) };
         let lines = self.indexes.ready.iter().take(WEIGHED).filter_map(|(bucket, line)| {
-            let at_once = bucket.ask.shape_on(&next)?.times(&next.capacity).max(1);
+            let at_once = bucket.ask.shape_on(&next).filter(|_| bucket.ask.nodes == 0)?.times(&next.capacity).max(1);
             (!self.queues.get(&bucket.queue)?.paused && !self.awaits_publications(bucket)).then_some((line, at_once))
         });
         let (mut tasks, mut work_ms, mut weighed, mut jobs) = (0, 0u64, 0, 0);
@@ -99,6 +126,37 @@ impl State {
             }
         }
         (tasks, work_ms.saturating_mul(jobs) / (weighed as u64).max(1))
+    }
+}
+
+impl Planner<'_> {
+    /// Grants each task that is being evicted on the first worker with room, since it will soon be queued again.
+    fn place_victims(&mut self) {
+        let state = self.state;
+        // Tasks of one job are alike, so the search for the next one continues where the last one ended.
+        let (mut last_job, mut from) = (0, 0);
+        for (job_id, ordinal) in state.victims() {
+            let ask = &*self.job(job_id).terms.ask;
+            if std::mem::replace(&mut last_job, job_id) != job_id {
+                if self.steps == 0 {
+                    return;
+                }
+                from = 0;
+                self.steps -= 1;
+            }
+            let fits = |(position, worker): (usize, &Worker)| {
+                let shape = ask.shapes.iter().find(|shape| worker.fits(ask, shape, state.time_ms))?;
+                (ask.nodes == 0 && ask.unmet(worker.about).is_none()).then_some((position, *shape))
+            };
+            let found = self.workers.iter().enumerate().skip(from).find_map(fits);
+            from = found.map_or(self.workers.len(), |(position, _)| position);
+            if let Some((position, shape)) = found {
+                let worker = &mut self.workers[position];
+                worker.free = worker.free.less(&shape);
+                let tasks = Some(OrdinalRange::run(ordinal, 1));
+                self.grants.push(GrantRun { session: worker.session, job_id, tasks, ..GrantRun::default() });
+            }
+        }
     }
 }
 

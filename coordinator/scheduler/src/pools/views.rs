@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use proto::v1::{self, Capacity};
 
-use super::{Group, Machine, Pool, group, price};
+use super::{Group, Launch, Machine, Pool, ZONE_LABEL, group, price};
 use crate::{Pool as Ceiling, State, session::WorkerDescriptor, view::duration};
 
 /// A machine of a pool, as shown to the code that scales the pool.
@@ -30,6 +30,12 @@ pub struct MachineView {
     pub draining: bool,
     /// Log time at which a task last succeeded there or tasks began to fail; 0 if neither has happened.
     pub worked_ms: u64,
+    /// Set if the machine was requested for a multi-node job.
+    pub launch: Option<Arc<Launch>>,
+    /// The worker is not in the zone of its launch.
+    pub is_astray: bool,
+    /// The worker is reserved for a multi-node job, or for a task that has evicted others there.
+    pub is_reserved: bool,
 }
 
 /// A pool's settings.
@@ -125,6 +131,7 @@ impl State {
     /// The machines of a pool, by name.
     pub fn machines(&self, pool: &str) -> Vec<MachineView> {
         let machines = self.pools.get(pool).into_iter().flat_map(|pool| &pool.machines);
+        let reservation = self.gang_reservation(pool);
         let view = |(name, machine): (&Arc<str>, &Machine)| {
             let session = self.session_on(name, machine);
             let living = session.and_then(|id| self.sessions.get(&id));
@@ -140,16 +147,25 @@ impl State {
                 draining: living.is_some_and(|session| session.draining.is_some()),
                 worked_ms: health.map_or(0, |health| health.succeeded_ms.unwrap_or(0).max(health.failing_since_ms)),
                 idle: holds.is_some_and(|holds| holds.leases.is_empty() && holds.publications.is_empty()),
+                launch: machine.launch.clone(),
+                is_astray: living.is_some_and(|session| is_astray(&session.about, machine.zone())),
+                is_reserved: living.is_some_and(|session| !session.claims.is_empty())
+                    || session.zip(reservation).is_some_and(|(id, reservation)| reservation.sessions.contains(&id)),
             }
         };
         machines.map(view).collect()
     }
 
-    /// The workers that are expected to join, and how many of each kind.
+    /// The workers that are expected to join, and how many of each kind; without those that a multi-node job waits for.
     pub(crate) fn booting(&self) -> Vec<(WorkerDescriptor, usize)> {
         let mut booting = Vec::new();
         for (name, pool) in &self.pools {
-            let starts = |name, machine: &Machine| !machine.retired && self.session_on(name, machine).is_none();
+            let waits = |launch: &Launch| self.jobs.get(launch.job_id).is_some_and(|job| job.counts.pending > 0);
+            let starts = |name, machine: &Machine| {
+                !machine.retired
+                    && self.session_on(name, machine).is_none()
+                    && !machine.launch.as_deref().is_some_and(waits)
+            };
             let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
             for (_, machine) in pool.machines.iter().filter(|(name, machine)| starts(name, machine)) {
                 *counts.entry(&machine.group).or_default() += 1;
@@ -199,4 +215,9 @@ impl State {
         let (Some(job), Some(pool)) = (self.jobs.get(job), self.pools.get(name)) else { return false };
         pool.groups.iter().any(|group| job.terms.ask.shape_on(&pool.next_worker(name, group)).is_some())
     }
+}
+
+fn is_astray(about: &WorkerDescriptor, zone: &str) -> bool {
+    let is_there = about.labels.get(ZONE_LABEL).is_some_and(|own| own == zone);
+    !zone.is_empty() && !is_there && !about.labels.contains_key(proto::gang::ZONE_LABEL)
 }

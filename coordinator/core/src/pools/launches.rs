@@ -1,0 +1,136 @@
+//! Starts the machines of multi-node jobs, and gives up on a zone that delivers only some of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proto::internal::{AbandonLaunch, DrainWorker, StartMachines, command::Command};
+use scheduler::{GangDemand, MachineView, Offer, WantedLaunch};
+
+use super::{
+    demand::{LONGEST_REST_MS, Needs, REST_MS},
+    status::Look,
+};
+use crate::{core::context::Context, raft::proposals::Waiter};
+
+/// The least time for which the first machine of a launch waits for the last.
+const STRAGGLER_MS: u64 = 30_000;
+/// The most zones that are remembered of a group.
+const ZONES: usize = 32;
+
+/// The leader's unreplicated state of launches.
+#[derive(Debug, Default)]
+pub(super) struct Launches {
+    /// By pool and group: the zones that the fleet has named. A group is here once the fleet has answered about it.
+    zones: BTreeMap<(String, String), Vec<String>>,
+    /// By the number of an incomplete launch: the local time at which one of its machines was first seen to have joined.
+    begun_ms: BTreeMap<u64, u64>,
+}
+
+impl Launches {
+    /// Notes an answer of the fleet about a group, with the zones that it named.
+    pub fn heard_of(&mut self, pool: &str, group: &str, zones: &[String]) {
+        let known = self.zones.entry((pool.to_owned(), group.to_owned())).or_default();
+        if !zones.is_empty() {
+            *known = zones.iter().take(ZONES).cloned().collect();
+        }
+    }
+
+    /// What the waiting multi-node jobs need. `looks` are in the order of their prices.
+    pub fn survey(&mut self, context: &Context, heard: &BTreeSet<u64>, looks: &[Look]) -> GangDemand {
+        let groups =
+            looks.iter().flat_map(|look| look.terms.groups.iter().map(|group| (look.name.clone(), group.name.clone())));
+        let groups: Vec<(String, String)> = groups.collect();
+        self.zones.retain(|key, _| groups.contains(key));
+        let offer = |key: &(String, String)| Offer {
+            pool: key.0.clone(),
+            group: key.1.clone(),
+            zones: self.zones.get(key).cloned().unwrap_or_default(),
+        };
+        let offers: Vec<Offer> = groups.iter().map(offer).collect();
+        let mut demand = context.state().gang_demand(heard, &offers, context.log_ms());
+        // The zones of an Auto Scaling group come with its first list, a moment after a leader's first look.
+        let is_listed = |pool: &str, group: &str| self.zones.contains_key(&(pool.to_owned(), group.to_owned()));
+        demand.launches.retain(|launch| launch.group.is_empty() || is_listed(&launch.pool, &launch.group));
+        demand
+    }
+
+    /// Gives up the launches that have a machine in another zone, or one that keeps the others waiting.
+    pub fn review(&mut self, context: &mut Context, needs: &mut Needs, looks: &[Look]) {
+        let before = std::mem::take(&mut self.begun_ms);
+        for look in looks {
+            let mut launches: BTreeMap<u64, Vec<&MachineView>> = BTreeMap::new();
+            for (machine, launch) in look.kept().filter_map(|machine| Some((machine, machine.launch.as_ref()?))) {
+                launches.entry(launch.first).or_default().push(machine);
+            }
+            for (number, machines) in launches {
+                if let Some(stray) = machines.iter().find(|machine| machine.is_astray) {
+                    abandon(context, needs, look, stray, "its worker's label `zone` doesn't name that zone");
+                } else if let Some(late) = machines.iter().find(|machine| !machine.joined)
+                    && machines.iter().any(|machine| machine.joined)
+                {
+                    let begun_ms = before.get(&number).copied().unwrap_or(context.now_ms());
+                    self.begun_ms.insert(number, begun_ms);
+                    if context.now_ms() >= begun_ms + (look.terms.boot_ms / 4 * 3).max(STRAGGLER_MS) {
+                        abandon(context, needs, look, late, "its worker didn't join with the others");
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Clears the machines that are in the way, and proposes the first launch. Returns whether there is one.
+pub(super) fn act(context: &mut Context, needs: &mut Needs, looks: &[Look]) -> bool {
+    for (name, job) in std::mem::take(&mut needs.gangs.displaced) {
+        let found = looks.iter().find_map(|look| Some((look, look.kept().find(|machine| machine.name == name)?)));
+        if let Some((look, machine)) = found {
+            displace(context, needs, look, machine, job);
+        }
+    }
+    let direct = |launch: &WantedLaunch| looks.iter().find(|look| look.name == launch.pool && !look.terms.metrics);
+    let first = needs.gangs.launches.iter().find_map(|launch| Some((direct(launch)?, launch.clone())));
+    let Some((look, WantedLaunch { job, pool, group, zone, count })) = first else { return false };
+    let why = format!("multi-node job {job} needs {count} more{}", in_zone(&zone));
+    needs.decide(context, &pool, (look.count(), look.count() + count), why);
+    let start = StartMachines { pool, first: context.state().next_machine(), count, group, zone, job_id: job };
+    context.propose_urgent(Command::StartMachines(start), Waiter::Nobody);
+    true
+}
+
+/// Retires a machine, or drains it if it has work. The pool stops a drained machine once it is idle.
+fn displace(context: &mut Context, needs: &mut Needs, look: &Look, machine: &MachineView, job: u64) {
+    let reason = format!("multi-node job {job} needs its place in the pool");
+    match machine.worker.clone().filter(|_| machine.session.is_some() && !machine.idle) {
+        Some(worker) => {
+            needs.decide(
+                context,
+                &look.name,
+                (look.count(), look.count()),
+                format!("{} drains: {reason}", machine.name),
+            );
+            context.propose_urgent(
+                Command::DrainWorker(DrainWorker { worker, reason, ..DrainWorker::default() }),
+                Waiter::Nobody,
+            );
+        }
+        None => needs.replace(context, (&look.name, look.count()), &machine.name, &reason),
+    }
+}
+
+/// Proposes to retire the whole launch of a machine that has failed, and to rest its zone.
+pub(super) fn abandon(context: &mut Context, needs: &mut Needs, look: &Look, machine: &MachineView, why: &str) {
+    let Some(launch) = machine.launch.as_ref().filter(|_| !machine.retired) else { return };
+    let mut earlier =
+        context.state().shortages(&look.name).iter().filter(|old| context.log_ms() < old.until_ms + LONGEST_REST_MS);
+    let earlier = earlier.find(|old| old.group == machine.group && old.zone == launch.zone);
+    let rest_ms = earlier.map_or(REST_MS, |old| (2 * old.rest_ms).min(LONGEST_REST_MS));
+    let reason = format!("{}: {why}", machine.name);
+    let members = look.kept().filter(|other| other.launch == machine.launch).count() as u32;
+    let decision = format!("the launch for job {}{} is given up: {reason}", launch.job_id, in_zone(&launch.zone));
+    needs.decide(context, &look.name, (look.count(), look.count() - members), decision);
+    let abandon = AbandonLaunch { machine: machine.name.clone(), rest_ms, reason };
+    context.propose_urgent(Command::AbandonLaunch(abandon), Waiter::Nobody);
+}
+
+pub(super) fn in_zone(zone: &str) -> String {
+    if zone.is_empty() { String::new() } else { format!(" in zone {zone}") }
+}

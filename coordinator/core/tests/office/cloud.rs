@@ -1,0 +1,202 @@
+//! An Auto Scaling group with zones around an office: its instances boot, join, and run what they are granted.
+
+use std::collections::BTreeMap;
+
+use coordinator_core::{CallId, FleetDone, FleetOrder, FleetTask, Input, Settings};
+use proto::v1::{
+    AttemptKey, Cause, Ended, JobSpec, NodeReady, OpenSession, PoolSettings, Report, ReportItem, Role,
+    report_item::Item, worker_message::Message as Up,
+};
+
+use crate::{
+    office::{Office, settings},
+    pools::{MACHINE, set, strings},
+    sample,
+};
+
+pub const BOOT_MS: u64 = 60_000;
+const STEP_MS: u64 = 500;
+
+pub struct Cloud {
+    pub office: Office,
+    /// By zone: the most instances at one time.
+    pub capacity: BTreeMap<String, usize>,
+    /// By zone: the instances that it accepts and never boots. They are the first that it starts.
+    pub duds: BTreeMap<String, usize>,
+    /// The run time of every task.
+    pub run_ms: u64,
+    pub instances: Vec<Instance>,
+    /// The zone and the number of machines of each call to start some.
+    pub starts: Vec<(String, usize)>,
+    /// The highest number of machines that a scaling policy was asked for.
+    pub most_needed: u32,
+    calls: u64,
+}
+
+#[derive(Default)]
+pub struct Instance {
+    machine: String,
+    pub zone: String,
+    joins_ms: u64,
+    call: Option<u64>,
+    pub is_gone: bool,
+    reported: u64,
+    /// The attempts that the worker holds, with their ends; a node that waits for the others has none.
+    pub attempts: Vec<(AttemptKey, u64)>,
+    /// The time that it was joined without an attempt.
+    pub idle_ms: u64,
+}
+
+impl Cloud {
+    /// A leader with the pool `cpu`, whose group has these zones.
+    pub fn new(zones: &[(&str, usize)], batch: usize, pool: PoolSettings) -> Self {
+        let mut office = Office::new(Settings { fleet_batch: batch, ..settings() }).leading();
+        set(&mut office, "cpu", PoolSettings { groups: strings(&["asg"]), ..pool });
+        let capacity = zones.iter().map(|(zone, most)| ((*zone).to_owned(), *most)).collect();
+        let (duds, instances, starts) = Default::default();
+        Self { office, capacity, duds, run_ms: 100_000, instances, starts, most_needed: 0, calls: 100 }
+    }
+
+    pub fn submit(&mut self, spec: JobSpec) {
+        self.calls += 1;
+        self.office.submit(self.calls, spec);
+        assert_eq!(self.office.refused, []);
+    }
+
+    pub fn pass(&mut self, milliseconds: u64) {
+        (0..milliseconds / STEP_MS).for_each(|_| self.step());
+    }
+
+    /// Lets time pass until a condition holds, for an hour at most, and returns how long that took.
+    #[track_caller]
+    pub fn until(&mut self, holds: impl Fn(&Self) -> bool) -> u64 {
+        for steps in 0..3_600_000 / STEP_MS {
+            if holds(self) {
+                return steps * STEP_MS;
+            }
+            self.step();
+        }
+        panic!("starts {:?}; {:#?}", self.starts, self.office.core.state().machines("cpu"));
+    }
+
+    pub fn living(&self) -> impl Iterator<Item = &Instance> {
+        self.instances.iter().filter(|instance| !instance.is_gone)
+    }
+
+    /// The zone of each instance that holds an attempt of a job.
+    pub fn zones_of(&self, job: u64) -> Vec<&str> {
+        let holders = self.living().filter(|instance| instance.attempts.iter().any(|(key, _)| key.job_id == job));
+        holders.map(|instance| &*instance.zone).collect()
+    }
+
+    pub fn lose(&mut self, number: usize) {
+        self.instances[number].is_gone = true;
+        if let Some(call) = self.instances[number].call {
+            self.office.step(Input::Hangup { call: CallId(call) });
+        }
+    }
+
+    /// Starts an instance, and returns its name; `None` if the zone is full.
+    pub fn launch(&mut self, machine: &str, zone: &str) -> Option<String> {
+        let has_room = |zone: &&String| self.living().filter(|one| one.zone == **zone).count() < self.capacity[*zone];
+        let in_turn = self.capacity.keys().cycle().skip(self.instances.len()).take(self.capacity.len());
+        let zone = in_turn.filter(|one| zone.is_empty() || *one == zone).find(has_room)?.clone();
+        let dud = self.duds.get_mut(&zone).filter(|duds| **duds > 0).map(|duds| *duds -= 1);
+        let joins_ms = if dud.is_some() { u64::MAX } else { self.office.now_ms + BOOT_MS };
+        self.instances.push(Instance { machine: machine.to_owned(), zone, joins_ms, ..Instance::default() });
+        Some(name(self.instances.len() - 1))
+    }
+
+    fn step(&mut self) {
+        self.office.pass(STEP_MS);
+        for call in std::mem::take(&mut self.office.fleet) {
+            if call[0].task == FleetTask::Start {
+                self.starts.push((call[0].zone.clone(), call.len()));
+            }
+            let done = call.into_iter().map(|order| self.carry_out(order)).collect();
+            self.office.step(Input::Fleet(done));
+        }
+        for number in 0..self.instances.len() {
+            if !self.instances[number].is_gone && self.office.now_ms >= self.instances[number].joins_ms {
+                self.work(number);
+            }
+        }
+    }
+
+    fn carry_out(&mut self, order: FleetOrder) -> FleetDone {
+        let numbers = || 0..self.instances.len();
+        let result = match order.task {
+            FleetTask::Start => {
+                let known = numbers().find(|number| self.instances[*number].machine == order.machine).map(name);
+                let worker = known.or_else(|| self.launch(&order.machine, &order.zone));
+                worker.map(|worker| vec![worker]).ok_or_else(|| "InsufficientInstanceCapacity".to_owned())
+            }
+            FleetTask::Stop => {
+                if let Some(number) = numbers().find(|number| name(*number) == order.worker) {
+                    self.lose(number);
+                }
+                Ok(Vec::new())
+            }
+            FleetTask::List => Ok(numbers().filter(|number| !self.instances[*number].is_gone).map(name).collect()),
+            FleetTask::Publish(metrics) => {
+                self.most_needed = self.most_needed.max(metrics.needed);
+                Ok(Vec::new())
+            }
+        };
+        let zones = self.capacity.keys().filter(|_| order.task == FleetTask::List).cloned().collect();
+        FleetDone { order, result, hint: None, zones }
+    }
+
+    /// One step of a worker.
+    fn work(&mut self, number: usize) {
+        let (office, instance) = (&mut self.office, &mut self.instances[number]);
+        let call = *instance.call.get_or_insert_with(|| {
+            self.calls += 1;
+            let labels = [("zone".to_owned(), instance.zone.clone()), (proto::gang::LABEL.to_owned(), "on".to_owned())];
+            let open = OpenSession { pool: "cpu".to_owned(), labels: labels.into(), ..sample::opening() };
+            office.connect(self.calls, sample::caller(&name(number), Role::Worker), open);
+            self.calls
+        });
+        office.say(call, Up::Renew(Default::default()));
+        let (now_ms, mut items) = (office.now_ms, Vec::new());
+        let mut report = |key: AttemptKey, item| items.push(ReportItem { attempt: Some(key), item: Some(item) });
+        for given in office.instructions(call) {
+            for key in given.grants.iter().filter_map(|grant| grant.attempt) {
+                let is_node = office.core.state().job(key.job_id).is_some_and(|job| job.nodes > 0);
+                instance.attempts.push((key, if is_node { u64::MAX } else { now_ms + self.run_ms }));
+                if is_node {
+                    report(key, Item::Ready(NodeReady { address: format!("10.0.0.{}", number + 1), port: 29_500 }));
+                }
+            }
+            for (key, end_ms) in &mut instance.attempts {
+                if given.starts.iter().any(|start| start.attempt == Some(*key)) {
+                    *end_ms = now_ms + self.run_ms;
+                }
+            }
+            for kill in &given.kills {
+                for (key, _) in instance.attempts.extract_if(.., |(key, _)| kill.attempt == Some(*key)) {
+                    let retryable = kill.cause() != Cause::Cancelled;
+                    report(key, Item::Ended(Ended { cause: kill.cause, retryable, ..Ended::default() }));
+                }
+            }
+        }
+        for (key, _) in instance.attempts.extract_if(.., |(_, end_ms)| *end_ms <= now_ms) {
+            report(key, Item::Ended(Ended { run_ms: self.run_ms, ..sample::success() }));
+        }
+        instance.idle_ms += if instance.attempts.is_empty() { STEP_MS } else { 0 };
+        if !items.is_empty() {
+            let first_sequence = instance.reported + 1;
+            instance.reported += items.len() as u64;
+            office.say(call, Up::Report(Report { first_sequence, items }));
+        }
+    }
+}
+
+/// A pool of up to `max` machines with one cpu.
+pub fn pool(max: u32) -> PoolSettings {
+    PoolSettings { max: Some(max), machine: Some(MACHINE), ..PoolSettings::default() }
+}
+
+fn name(number: usize) -> String {
+    format!("i-{number}")
+}
