@@ -92,9 +92,13 @@ impl Pools {
             self.needs.note_progress(context, look);
         }
         self.keep_time(context, &looks);
-        // One command takes the next machine numbers, so a look starts machines for one purpose.
-        if hears_all && !launches::act(context, &mut self.needs, &looks) {
-            self.needs.grow_one(context, heard, &looks);
+        if hears_all {
+            launches::clear(context, &mut self.needs, &looks);
+            // One command takes the next machine numbers, so a look starts machines for one purpose.
+            if !launches::start(context, &mut self.needs, &looks, false) && !self.needs.grow_one(context, heard, &looks)
+            {
+                launches::start(context, &mut self.needs, &looks, true);
+            }
         }
         for look in looks.iter().filter(|look| look.terms.metrics) {
             self.needs.publish(context, look);

@@ -103,8 +103,8 @@ struct Lack {
 }
 
 impl Needs {
-    /// Grows the first group that lacks machines.
-    pub(super) fn grow_one(&mut self, context: &mut Context, heard: &BTreeSet<u64>, looks: &[Look]) {
+    /// Grows the first group that lacks machines. Returns false if it has looked at all, and none does.
+    pub(super) fn grow_one(&mut self, context: &mut Context, heard: &BTreeSet<u64>, looks: &[Look]) -> bool {
         let groups = looks.iter().flat_map(|look| look.terms.groups.iter().map(move |group| (look, &*group.name)));
         let Round { next: first, is_repeated, deferred, .. } = std::mem::take(&mut self.round);
         if first > 0 {
@@ -113,7 +113,7 @@ impl Needs {
         for (next, (look, group)) in groups.enumerate().skip(first) {
             if self.round.steps >= LOOK_STEPS {
                 (self.round.next, self.round.is_repeated) = (next, is_repeated);
-                return;
+                return true;
             }
             let lack = self.lack(context, heard, (look, group));
             if look.terms.metrics {
@@ -127,9 +127,10 @@ impl Needs {
                 } else {
                     self.grow(context, (look, group), lack);
                 }
-                return;
+                return true;
             }
         }
+        false
     }
 
     /// The number of a group's machines that the queued tasks could use, if they are worth their start.

@@ -78,17 +78,26 @@ impl Launches {
     }
 }
 
-/// Clears the machines that are in the way, and proposes the first launch. Returns whether there is one.
-pub(super) fn act(context: &mut Context, needs: &mut Needs, looks: &[Look]) -> bool {
+/// Clears the machines that are in the way of multi-node jobs.
+pub(super) fn clear(context: &mut Context, needs: &mut Needs, looks: &[Look]) {
     for (name, job) in std::mem::take(&mut needs.gangs.displaced) {
         let found = looks.iter().find_map(|look| Some((look, look.kept().find(|machine| machine.name == name)?)));
         if let Some((look, machine)) = found {
             displace(context, needs, look, machine, job);
         }
     }
+}
+
+/// Proposes the first launch that does or doesn't yield to ordinary tasks. Returns whether there is one.
+pub(super) fn start(context: &mut Context, needs: &mut Needs, looks: &[Look], yields: bool) -> bool {
     let direct = |launch: &WantedLaunch| looks.iter().find(|look| look.name == launch.pool && !look.terms.metrics);
-    let first = needs.gangs.launches.iter().find_map(|launch| Some((direct(launch)?, launch.clone())));
-    let Some((look, WantedLaunch { job, pool, group, zone, count })) = first else { return false };
+    let first = needs
+        .gangs
+        .launches
+        .iter()
+        .filter(|launch| launch.yields == yields)
+        .find_map(|launch| Some((direct(launch)?, launch.clone())));
+    let Some((look, WantedLaunch { job, pool, group, zone, count, .. })) = first else { return false };
     let why = format!("multi-node job {job} needs {count} more{}", in_zone(&zone));
     needs.decide(context, &pool, (look.count(), look.count() + count), why);
     let start = StartMachines { pool, first: context.state().next_machine(), count, group, zone, job_id: job };

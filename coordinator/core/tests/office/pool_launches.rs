@@ -135,6 +135,16 @@ fn a_full_pool_moves_its_machines_to_one_zone_although_small_tasks_never_run_out
 }
 
 #[test]
+fn tasks_that_come_first_get_the_pool_and_keep_it() {
+    let mut cloud = Cloud::new(&[("a", 9), ("b", 9)], 100, pool(4));
+    cloud.submit(array(12));
+    cloud.submit(nodes(4));
+    let took_ms = cloud.until(succeeded(1));
+    assert!(took_ms < BOOT_MS + 3 * cloud.run_ms + 10_000, "{took_ms}");
+    cloud.until(succeeded(2));
+}
+
+#[test]
 fn a_lost_node_is_replaced_at_once_beside_the_survivors() {
     for max in [3, 9] {
         let mut cloud = Cloud::new(&[("a", 9), ("b", 9)], 100, pool(max));

@@ -3,13 +3,18 @@
 //! The jobs take turns at the free workers and the booting machines, so no machine counts for two jobs that don't fit on it
 //! together. A job that a pool has no room for yet keeps the room from others, and clears machines that it can't use.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
-use super::Planner;
+use super::{Planner, lanes::Head};
 use crate::{
     State,
+    indexes::turn_of,
     job::Job,
     pools::{Group, Pool, ZONE_LABEL},
+    requirements::Requirements,
     session::WorkerDescriptor,
     shape::Shape,
 };
@@ -58,11 +63,15 @@ pub struct WantedLaunch {
     pub zone: String,
     /// The number of machines.
     pub count: u32,
+    /// Tasks that come before the job wait too, and get their machines first.
+    pub yields: bool,
 }
 
 /// A group in one of its zones.
 struct Source<'s> {
     offer: &'s Offer,
+    /// The offer's position in the order of preference.
+    rank: usize,
     pool: &'s Pool,
     group: &'s Group,
     zone: &'s str,
@@ -82,7 +91,7 @@ struct Host<'s> {
 }
 
 /// The hosts of one zone that suit a job.
-#[derive(Default, Clone)]
+#[derive(Default)]
 struct Candidates {
     /// Positions of the hosts with room for a node.
     free: Vec<usize>,
@@ -97,6 +106,10 @@ struct Survey<'s> {
     sources: &'s [Source<'s>],
     hosts: Vec<Host<'s>>,
     now_ms: u64,
+    /// Jobs for which tasks are being evicted. They count as placed.
+    claimants: BTreeSet<u64>,
+    /// By pool: the room that the jobs so far need.
+    taken: BTreeMap<&'s str, u32>,
     /// Pools that already make room for a job.
     clearing: BTreeSet<&'s str>,
     demand: GangDemand,
@@ -109,7 +122,8 @@ impl State {
         if jobs.is_empty() {
             return GangDemand::default();
         }
-        let sources: Vec<Source> = offers.iter().flat_map(|offer| self.sources(offer)).collect();
+        let sources: Vec<Source> =
+            offers.iter().enumerate().flat_map(|(rank, offer)| self.sources(offer, rank)).collect();
         let mut planner = Planner::new(self, heard, 0);
         planner.take_up_reservations();
         let workers = planner.workers.iter().map(|worker| Host {
@@ -120,8 +134,9 @@ impl State {
         });
         let hosts: Vec<Host> = workers.chain(booting(&sources)).collect();
         let most = (BUDGET / hosts.len().max(1)).max(1);
-        let (clearing, demand) = Default::default();
-        let mut survey = Survey { planner, sources: &sources, hosts, now_ms, clearing, demand };
+        let claimants = self.sessions.values().flat_map(|session| &session.claims).map(|claim| claim.job).collect();
+        let (taken, clearing, demand) = Default::default();
+        let mut survey = Survey { planner, sources: &sources, hosts, now_ms, claimants, taken, clearing, demand };
         jobs.into_iter().take(most).for_each(|(id, job)| survey.serve(id, job));
         survey.demand
     }
@@ -134,11 +149,13 @@ impl State {
         let launched: BTreeSet<u64> = machines.filter_map(|machine| Some(machine.launch.as_ref()?.job_id)).collect();
         let lines = self.indexes.ready.iter().filter(|(bucket, _)| bucket.ask.nodes > 0);
         let mut turns: Vec<_> = lines.flat_map(|(_, line)| line.iter().take(JOBS)).collect();
-        turns.sort_by_key(|&(priority, id)| (!reserved.contains(&id), !launched.contains(&id), priority, id));
-        turns.into_iter().take(JOBS).filter_map(|(_, id)| Some((id, self.jobs.get(id)?))).collect()
+        turns.retain(|(_, id)| !reserved.contains(id));
+        turns.sort_by_key(|&(priority, id)| (!launched.contains(&id), priority, id));
+        let ids = reserved.iter().copied().chain(turns.into_iter().map(|(_, id)| id));
+        ids.take(JOBS).filter_map(|id| Some((id, self.jobs.get(id)?))).collect()
     }
 
-    fn sources<'s>(&'s self, offer: &'s Offer) -> Vec<Source<'s>> {
+    fn sources<'s>(&'s self, offer: &'s Offer, rank: usize) -> Vec<Source<'s>> {
         let found = self.pools.get(&*offer.pool).and_then(|pool| Some((pool, pool.group(&offer.group)?)));
         let Some((pool, group)) = found else { return Vec::new() };
         let machines = || pool.machines.iter().filter(|(_, machine)| machine.group == group.name && !machine.retired);
@@ -156,8 +173,15 @@ impl State {
             zones.insert("");
         }
         let is_probing = group.machine.is_none() && machines().any(|(_, machine)| machine.boots());
-        let source =
-            |zone| Source { offer, pool, group, zone, next: pool.next_worker_in(&offer.pool, group, zone), is_probing };
+        let source = |zone| Source {
+            offer,
+            rank,
+            pool,
+            group,
+            zone,
+            next: pool.next_worker_in(&offer.pool, group, zone),
+            is_probing,
+        };
         zones.into_iter().map(source).collect()
     }
 }
@@ -165,7 +189,7 @@ impl State {
 /// The booting machines whose zone is known, or doesn't matter.
 fn booting<'s>(sources: &'s [Source<'s>]) -> Vec<Host<'s>> {
     let mut hosts = Vec::new();
-    for of_group in sources.chunk_by(|one, other| one.offer == other.offer).filter(|of_group| !of_group[0].is_probing) {
+    for of_group in sources.chunk_by(|one, other| one.rank == other.rank).filter(|of_group| !of_group[0].is_probing) {
         let first = &of_group[0];
         for machine in first.pool.machines.values().filter(|one| one.boots() && one.group == first.group.name) {
             let source = match machine.zone() {
@@ -196,90 +220,118 @@ impl<'s> Survey<'s> {
         let state = self.planner.state;
         let (ask, bucket) = (&*job.terms.ask, state.indexes.bucket(&job.terms));
         let nodes = ask.nodes;
-        if !self.planner.open(&bucket) || self.planner.room(&bucket, ask.shape()) < u64::from(nodes) {
+        // The nodes of an attempt that is being stopped still count against the limits.
+        let is_allowed = job.gang().is_some() || self.planner.room(&bucket, ask.shape()) >= u64::from(nodes);
+        if !is_allowed || !self.planner.open(&bucket) || self.claimants.contains(&id) {
             return;
         }
-        let mut zones = Zones::new();
-        for (position, host) in self.hosts.iter().enumerate().filter(|(_, host)| ask.shape_on(host.about).is_some()) {
-            let candidates = zones.entry((&host.about.pool, host.zone)).or_default();
-            candidates.all += 1;
-            candidates.free.extend(ask.shape().fits(&host.free).then_some(position));
-        }
-        let reserved = state.pools.keys().find_map(|pool| {
-            let reservation = state.gang_reservation(pool).filter(|reservation| reservation.job == id)?;
-            Some((&**pool, &*reservation.zone))
-        });
+        let reservation = state.gang_reservations.iter().find(|(_, reservation)| reservation.job == id);
+        let survivors = reservation.filter(|_| job.gang().is_some()).map_or(&[][..], |(_, kept)| &kept.sessions);
+        let zones = self.candidates(ask, survivors);
+        let reserved = reservation.map(|(pool, kept)| (&**pool, &*kept.zone));
         let home = state.launch_for(id).or(reserved);
-        let mut places: Vec<_> = zones
-            .keys()
-            .map(|(pool, zone)| (home != zone.map(|zone| (*pool, zone)), within(&zones, pool, *zone)))
-            .collect();
+        let place =
+            |&(pool, zone): &(&str, Option<&str>)| (home != zone.map(|zone| (pool, zone)), within(&zones, pool, zone));
+        let mut places: Vec<(bool, Candidates)> = zones.keys().map(place).collect();
         places.sort_by_key(|(is_away, _)| *is_away);
         if let Some((_, place)) = places.iter().find(|(_, place)| place.free.len() >= nodes as usize) {
-            return self.take(job, &place.free[..nodes as usize], true);
+            return self.take(id, job, &place.free[..nodes as usize]);
         }
-        let sources = self.sources.iter().enumerate().filter(|(_, source)| ask.shape_on(&source.next).is_some());
-        let mut options: Vec<(usize, &Source, Candidates)> = sources
-            .map(|(at, source)| (at, source, within(&zones, &source.offer.pool, Some(source.next.zone()))))
-            .collect();
-        if options.iter().any(|(_, source, _)| source.is_probing) {
+        let options = self.options(ask, &zones, home);
+        if options.iter().any(|(source, _)| source.is_probing) {
             return;
         }
-        options.sort_by_cached_key(|(_, source, place)| {
-            let is_away = home.is_none_or(|(pool, _)| pool != source.offer.pool);
-            let offer = self.sources.iter().position(|other| other.offer == source.offer);
-            (
-                self.doubted_until_ms(source),
-                is_away,
-                offer,
-                nodes - place.free.len() as u32,
-                nodes.saturating_sub(place.all),
-            )
-        });
-        for (_, source, place) in &options {
+        for (source, place) in &options {
             let missing = nodes - place.free.len() as u32;
             let count = if source.group.machine.is_none() { 1 } else { missing };
             if missing <= self.room(source) && count <= self.largest_launch(source) {
-                let Offer { pool, group, .. } = source.offer.clone();
-                *self.demand.held.entry(pool.clone()).or_default() += missing;
-                self.demand.launches.push(WantedLaunch { job: id, pool, group, zone: source.zone.to_owned(), count });
-                return self.take(job, &place.free, true);
+                let yields = home.is_none() && self.is_overtaken(id, source);
+                self.hold(source, missing, !yields);
+                let (Offer { pool, group, .. }, zone) = (source.offer.clone(), source.zone.to_owned());
+                self.demand.launches.push(WantedLaunch { job: id, pool, group, zone, count, yields });
+                return self.take(id, job, &place.free);
             }
         }
         if let Some((pool, zone)) = reserved {
-            self.take(job, &within(&zones, pool, Some(zone)).free, false);
+            for position in within(&zones, pool, Some(zone)).free {
+                self.hosts[position].free = self.hosts[position].free.less(ask.shape());
+            }
         }
         // Where a zone has enough machines, the job only waits for their tasks to end.
-        if places.iter().all(|(_, place)| place.all < nodes) {
-            let can_have = |(_, source, place): &&(usize, &Source, Candidates)| {
-                nodes <= source.pool.max && nodes - place.all <= self.largest_launch(source)
-            };
-            let best = options.iter().filter(can_have).min_by_key(|(_, source, place)| {
-                (reserved != Some((&source.offer.pool, source.next.zone())), nodes - place.all)
-            });
-            if let Some((_, source, place)) = best {
-                self.make_room(id, job, source, nodes - place.all);
-            }
+        if places.iter().any(|(_, place)| place.all >= nodes) {
+            return;
+        }
+        let is_reserved = |source: &Source| reserved == Some((&source.offer.pool, source.next.zone()));
+        let can_gather = |(source, place): &&(&Source, Candidates)| {
+            let may_wait = is_reserved(source) || (reserved.is_none() && place.free.len() as u32 == place.all);
+            may_wait && nodes <= source.pool.max && nodes - place.all <= self.largest_launch(source)
+        };
+        if let Some((source, place)) = options.iter().find(can_gather) {
+            self.make_room((id, job), source, nodes - place.all, is_reserved(source));
         }
     }
 
-    /// Gives hosts to a job. `starts`: it gets all its nodes, which count against the limits of its queue.
-    fn take(&mut self, job: &'s Job, hosts: &[usize], starts: bool) {
+    /// The hosts that suit a job. The `survivors` of its last attempt count as free.
+    fn candidates(&self, ask: &Requirements, survivors: &[u64]) -> Zones<'s> {
+        let mut zones = Zones::new();
+        for (position, host) in self.hosts.iter().enumerate().filter(|(_, host)| ask.shape_on(host.about).is_some()) {
+            let is_free = ask.shape().fits(&host.free) || host.session.is_some_and(|id| survivors.contains(&id));
+            let candidates = zones.entry((host.about.pool.as_str(), host.zone)).or_default();
+            candidates.all += 1;
+            candidates.free.extend(is_free.then_some(position));
+        }
+        zones
+    }
+
+    /// The sources that suit a job, each with the hosts of its zone, in the order in which they are tried.
+    fn options(
+        &self,
+        ask: &Requirements,
+        zones: &Zones,
+        home: Option<(&str, &str)>,
+    ) -> Vec<(&'s Source<'s>, Candidates)> {
+        let sources = self.sources.iter().filter(|source| ask.shape_on(&source.next).is_some());
+        let mut options: Vec<_> =
+            sources.map(|source| (source, within(zones, &source.offer.pool, Some(source.next.zone())))).collect();
+        options.sort_by_cached_key(|(source, place)| {
+            let is_away = home.is_none_or(|(pool, _)| pool != source.offer.pool);
+            (self.doubted_until_ms(source), is_away, source.rank, Reverse((place.free.len(), place.all)))
+        });
+        options
+    }
+
+    /// Whether an ordinary task that comes before a job could use a machine of a source.
+    fn is_overtaken(&self, id: u64, source: &Source) -> bool {
+        let state = self.planner.state;
+        let lines = state.indexes.ready.iter().take(JOBS);
+        let lines = lines.filter(|(bucket, _)| bucket.ask.nodes == 0 && bucket.ask.shape_on(&source.next).is_some());
+        let mut heads = lines.filter_map(|(_, line)| line.get_min());
+        heads.any(|(_, head)| state.stands_before(head, id) || state.has_grounds(self.planner.job(head)))
+    }
+
+    /// Gives hosts to a job that gets all its nodes, and counts these against the limits.
+    fn take(&mut self, id: u64, job: &'s Job, hosts: &[usize]) {
         for position in hosts {
             let host = &mut self.hosts[*position];
             host.free = host.free.less(job.terms.ask.shape());
-            self.demand.spared.extend(host.session.filter(|_| starts));
+            self.demand.spared.extend(host.session);
         }
-        if starts {
-            self.planner.count_nodes(job);
+        let indexes = &self.planner.state.indexes;
+        if let Some((bucket, _)) = indexes.ready.get_key_value(&indexes.bucket(&job.terms)).filter(|_| job.ready()) {
+            let head = Head { turn: turn_of(&job.terms, id), grown: None, bucket };
+            self.planner.count_grants(&head, job.terms.nodes(), 0, false);
         }
     }
 
-    /// Keeps room in a pool for the machines that a zone lacks, and frees it where other machines have taken it.
-    fn make_room(&mut self, id: u64, job: &Job, source: &Source<'s>, lacking: u32) {
-        if !self.clearing.insert(&source.offer.pool) {
-            return;
-        }
+    /// Takes room in a pool from later multi-node jobs, and perhaps from ordinary tasks too.
+    fn hold(&mut self, source: &Source<'s>, machines: u32, from_tasks: bool) {
+        *self.taken.entry(&source.offer.pool).or_default() += machines;
+        *self.demand.held.entry(source.offer.pool.clone()).or_default() += if from_tasks { machines } else { 0 };
+    }
+
+    /// Keeps room in a pool for the machines that a zone lacks, and frees it where other machines have taken it. Only a job
+    /// whose turn has come, as its reservation shows, displaces busy machines.
+    fn make_room(&mut self, (id, job): (u64, &Job), source: &Source<'s>, lacking: u32, is_reserved: bool) {
         let state = self.planner.state;
         let mut coming = self.room(source);
         let mut others = Vec::new();
@@ -299,15 +351,23 @@ impl<'s> Survey<'s> {
                 }
             }
         }
-        others.sort_unstable();
-        let displaced = others.into_iter().take(lacking.saturating_sub(coming) as usize);
-        self.demand.displaced.extend(displaced.map(|(_, name)| (name.to_string(), id)));
-        *self.demand.held.entry(source.offer.pool.clone()).or_default() += lacking;
+        if !is_reserved {
+            others.retain(|(leases, _)| leases.is_none_or(|leases| leases == 0));
+            if state.gang_reservation(&source.offer.pool).is_some() || coming + (others.len() as u32) < lacking {
+                return;
+            }
+        }
+        if self.clearing.insert(&source.offer.pool) {
+            others.sort_unstable();
+            let displaced = others.into_iter().take(lacking.saturating_sub(coming) as usize);
+            self.demand.displaced.extend(displaced.map(|(_, name)| (name.to_string(), id)));
+            self.hold(source, lacking, true);
+        }
     }
 
     /// The room below a pool's maximum that no earlier job needs. Retired machines count until they are stopped.
     fn room(&self, source: &Source) -> u32 {
-        let held = self.demand.held.get(&source.offer.pool).copied().unwrap_or_default();
+        let held = self.taken.get(&*source.offer.pool).copied().unwrap_or_default();
         source.pool.max.saturating_sub(source.pool.machines.len() as u32 + held)
     }
 
@@ -320,22 +380,5 @@ impl<'s> Survey<'s> {
     fn doubted_until_ms(&self, source: &Source) -> u64 {
         let ends = source.pool.shortages_in(&source.offer.group, source.zone).map(|shortage| shortage.until_ms);
         ends.filter(|until_ms| self.now_ms < until_ms + DOUBTED_BOOTS * source.pool.boot_ms).max().unwrap_or_default()
-    }
-}
-
-impl<'s> Planner<'s> {
-    /// Counts all nodes of a job against the limits of its queue, its owner's quota and the licenses.
-    fn count_nodes(&mut self, job: &'s Job) {
-        let (terms, ask) = (&*job.terms, &*job.terms.ask);
-        let queue = self.state.queues.get(&terms.queue).expect("a job's queue exists");
-        let (load, _) = self.loads.get_mut(&*terms.queue).expect("every queue has a load");
-        let own = self.owners.entry((&terms.queue, &terms.owner)).or_insert_with(|| queue.load_of(&terms.owner));
-        for _ in 0..ask.nodes {
-            load.lease(ask.shape(), false);
-            own.lease(ask.shape(), false);
-        }
-        for (name, each) in &ask.licenses {
-            *self.licenses.entry(name).or_default() += u64::from(*each) * u64::from(ask.nodes);
-        }
     }
 }

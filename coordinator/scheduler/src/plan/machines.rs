@@ -51,15 +51,11 @@ impl State {
         let found = self.pools.get(name).and_then(|pool| Some((pool, pool.group(group)?)));
         let Some((pool, group)) = found else { return Demand::default() };
         let most = if group.machine.is_none() { most.min(1) } else { most } as usize;
-        let (mut booting, mut next) = (self.booting(), pool.next_worker(name, group));
+        let (mut booting, next) = (self.booting(), pool.next_worker(name, group));
         booting.extend(deferred.iter().filter_map(|some| {
             let pool = self.pools.get(&*some.pool)?;
             Some((pool.next_worker(&some.pool, pool.group(&some.group)?), some.machines as usize))
         }));
-        if self.indexes.ready.keys().any(|bucket| bucket.ask.nodes > 0) {
-            let expected = booting.iter_mut().map(|(about, _)| about).chain([&mut next]);
-            expected.for_each(|about| _ = about.labels.remove(proto::gang::LABEL));
-        }
         let booting = booting.iter().flat_map(|(about, count)| repeat_n(about, *count));
         let first_new = self.next_session() + booting.clone().count() as u64;
         // The planner fills machines of pools one after the other, and takes the new ones last.
@@ -85,7 +81,7 @@ impl State {
             let groups: Vec<&str> = pool.groups.iter().filter(suits).map(|group| &*group.name).collect();
             let booting = pool.machines.values().filter(|machine| machine.boots() && groups.contains(&&*machine.group));
             let room = (pool.max as usize).saturating_sub(pool.machines.len());
-            !groups.is_empty() && (room >= needed || room + booting.count() >= needed)
+            !groups.is_empty() && room + booting.count() >= needed
         };
         self.pools.iter().find(grows).map(|(name, pool)| (&**name, pool.boot_ms))
     }

@@ -63,12 +63,14 @@ impl State {
 
     /// The pool and zone of the newest launch for a job of which a machine is left.
     pub(crate) fn launch_for(&self, job: u64) -> Option<(&str, &str)> {
-        let machines = self.pools.iter().flat_map(|(name, pool)| pool.machines.values().map(move |one| (name, one)));
-        let launches =
-            machines.filter(|(_, one)| !one.retired).filter_map(|(name, one)| Some((name, one.launch.as_ref()?)));
-        let (pool, launch) =
-            launches.filter(|(_, launch)| launch.job_id == job).max_by_key(|(_, launch)| launch.first)?;
-        Some((pool, &launch.zone))
+        let machines = self.pools.iter().flat_map(|(pool, of)| of.machines.iter().map(move |machine| (pool, machine)));
+        let launched = machines.filter_map(|(pool, (name, machine))| {
+            let launch = machine.launch.as_ref().filter(|launch| launch.job_id == job && !machine.retired)?;
+            // If the fleet has chosen the zone, only a worker can tell it.
+            let session = self.session_on(name, machine).and_then(|id| self.sessions.get(&id));
+            Some((launch.first, session.is_some(), &**pool, session.map_or(&*launch.zone, |one| one.about.zone())))
+        });
+        launched.max().map(|(_, _, pool, zone)| (pool, zone))
     }
 
     /// A pool's last failed launch in each group and zone.
