@@ -1,0 +1,85 @@
+// Lists that the grid returns in pages.
+
+import type { MessageInitShape } from "@bufbuild/protobuf";
+import { JobService, type ListJobsRequestSchema, type ListTasksRequestSchema } from "@proto/jobs_pb";
+import { QueueService } from "@proto/queues_pb";
+import { ScheduleService } from "@proto/schedules_pb";
+import { WorkerService } from "@proto/workers_pb";
+import { call } from "./calls";
+import { keyOf, type Options, useLoad } from "./query";
+
+export interface Page<T> {
+  items: T[];
+  /** The token of the next page; empty on the last. */
+  next: string;
+}
+
+export const PAGE_SIZE = 100;
+const MAX_ITEMS = 10_000;
+const MAX_CALLS = 25;
+
+/** The grid bounds the work of one call, so a page may be short or empty although more items follow. */
+async function fill<T>(
+  wanted: number,
+  token: string,
+  read: (paging: { pageSize: number; pageToken: string }) => Promise<Page<T>>,
+): Promise<Page<T>> {
+  const page: Page<T> = { items: [], next: token };
+  for (let calls = 0; calls < MAX_CALLS && page.items.length < wanted; calls++) {
+    const { items, next } = await read({ pageSize: Math.min(wanted - page.items.length, 1000), pageToken: page.next });
+    page.items.push(...items);
+    page.next = next;
+    if (!next) break;
+  }
+  return page;
+}
+
+type Plain<T> = Omit<T, "$typeName" | "$unknown">;
+export type JobFilter = Plain<MessageInitShape<typeof ListJobsRequestSchema>>;
+
+export function useJobs(request: JobFilter, options?: Options) {
+  const method = JobService.method.listJobs;
+  const load = (signal: AbortSignal) =>
+    fill(request.pageSize ?? PAGE_SIZE, request.pageToken ?? "", async (paging) => {
+      const page = await call(method, { ...request, ...paging }, signal);
+      return { items: page.jobs, next: page.nextPageToken };
+    });
+  return useLoad(`page ${keyOf(method, request)}`, load, options);
+}
+
+export function useTasks(request: Plain<MessageInitShape<typeof ListTasksRequestSchema>>, options?: Options) {
+  const method = JobService.method.listTasks;
+  const load = (signal: AbortSignal) =>
+    fill(request.pageSize ?? PAGE_SIZE, request.pageToken ?? "", async (paging) => {
+      const page = await call(method, { ...request, ...paging }, signal);
+      return { items: page.tasks, next: page.nextPageToken };
+    });
+  return useLoad(`page ${keyOf(method, request)}`, load, options);
+}
+
+export function useWorkers() {
+  const load = (signal: AbortSignal) =>
+    fill(MAX_ITEMS, "", async (paging) => {
+      const page = await call(WorkerService.method.listWorkers, paging, signal);
+      return { items: page.workers, next: page.nextPageToken };
+    });
+  return useLoad("workers", load, { every: 5 });
+}
+
+export function useQueues(options?: Options) {
+  const load = (signal: AbortSignal) =>
+    fill(MAX_ITEMS, "", async (paging) => {
+      const page = await call(QueueService.method.listQueues, paging, signal);
+      return { items: page.queues, next: page.nextPageToken };
+    });
+  return useLoad("queues", load, options);
+}
+
+export function useSchedules() {
+  const load = (signal: AbortSignal) =>
+    fill(MAX_ITEMS, "", async (paging) => {
+      const page = await call(ScheduleService.method.listSchedules, { all: true, ...paging }, signal);
+      return { items: page.schedules, next: page.nextPageToken };
+    });
+  return useLoad("schedules", load, { every: 5 });
+}

@@ -1,0 +1,136 @@
+// A job: its state at the top, and its details in tabs.
+
+import { type Job, JobService } from "@proto/jobs_pb";
+import { JobActions } from "../../actions/job-actions";
+import { cost, count, counted, percent, span } from "../../format";
+import { useQuery } from "../../grid/query";
+import { Elapsed, JobBadge, Labels, When } from "../../parts/badges";
+import { StateBar } from "../../parts/bars";
+import { Card, Choices, Facts, PageHeader } from "../../parts/layout";
+import { Loaded } from "../../parts/placeholders";
+import { href, taskHref } from "../../route";
+import { ended, jobHasEnded, jobState, outcome, STATES, total } from "../../states";
+import { FlowGraph } from "../flow/graph";
+import { labelHref } from "../jobs/table";
+import { TimelineCard } from "../timeline/card";
+import { JobLogs } from "./logs";
+import { Overview } from "./overview";
+import { Spec } from "./spec";
+import { Tasks } from "./tasks";
+
+const TABS = [
+  { path: undefined, title: "Overview", View: Overview },
+  { path: "tasks", title: "Tasks", View: Tasks },
+  { path: "logs", title: "Logs", View: JobLogs },
+  { path: "timeline", title: "Timeline", View: ({ job }: { job: Job }) => <TimelineCard jobId={job.id} /> },
+  { path: "flow", title: "Flow", View: FlowGraph },
+  { path: "spec", title: "Spec", View: Spec },
+];
+
+export const useJob = (jobId: bigint) => useQuery(JobService.method.getJob, { jobId }, { every: 2 });
+
+export function JobPage({ id, tab }: { id: bigint; tab: string | undefined }) {
+  const answer = useJob(id);
+  const job = answer.data;
+  const { View, path: current } = TABS.find(({ path }) => path === tab) ?? { View: Overview };
+  const choices = TABS.map(({ path, title }) => ({
+    href: href(path ? ["jobs", id, path] : ["jobs", id]),
+    current: path === current,
+    content: path === "tasks" && job?.nodes ? "Nodes" : title,
+  }));
+  return (
+    <>
+      <PageHeader
+        title={job?.name || `Job ${id}`}
+        trail={[["Jobs", href(["jobs"])]]}
+        marks={
+          job && (
+            <>
+              <span class="muted">job {`${id}`}</span>
+              <JobBadge job={job} />
+              <Labels labels={job.labels} link={labelHref} />
+            </>
+          )
+        }
+      >
+        {job && <JobActions targets={[{ job }]} />}
+      </PageHeader>
+      <Loaded answer={answer}>
+        {(job) => (
+          <>
+            <Summary job={job} />
+            <Choices label="Job" kind="tabs" choices={choices} />
+            <View job={job} />
+          </>
+        )}
+      </Loaded>
+    </>
+  );
+}
+
+function Summary({ job }: { job: Job }) {
+  const running = jobState(job.state) === "running";
+  const reports = useQuery(JobService.method.listProgress, running ? { jobIds: [job.id] } : undefined, { every: 5 });
+  const report = reports.data?.progress[0];
+  const reported = report && [report.total > 0n && `${count(report.done)} of ${count(report.total)}`, report.message];
+  const whole = job.taskCount === 1n || job.nodes > 0;
+  const { parent, failedNode } = job;
+  const lost = job.lostCpuSeconds >= 1 ? `, ${span(job.lostCpuSeconds)} of CPU time lost` : "";
+  return (
+    <Card>
+      <div class="stack">
+        <Facts
+          inline
+          facts={[
+            ["Owner", <a href={href(["jobs"], { owner: job.owner })}>{job.owner}</a>],
+            ["Queue", <a href={href(["queues", job.queue])}>{job.queue}</a>],
+            ["Priority", job.priority !== 0 && job.priority],
+            ["Nodes", job.nodes > 0 && job.nodes],
+            ["Submitted", <When time={job.createTime} />],
+            [
+              "Submitted by",
+              parent && <a href={taskHref(parent.jobId, parent.index)}>{`task ${parent.jobId}.${parent.index}`}</a>,
+            ],
+            ["Starts", job.notBefore && <When time={job.notBefore} />],
+            ["Waited", job.startTime && <Elapsed start={job.createTime} end={job.startTime} />],
+            [
+              jobHasEnded(job) ? "Took" : "Active for",
+              job.startTime && <Elapsed start={job.startTime} end={job.endTime} />,
+            ],
+            ["Ended", job.endTime && <When time={job.endTime} />],
+            ["Result", whole && jobHasEnded(job) && outcome(job)],
+            [
+              "First to fail",
+              failedNode !== undefined && <a href={taskHref(job.id, BigInt(failedNode))}>node {failedNode}</a>,
+            ],
+            ["Evictions", job.evictions > 0n && `${count(job.evictions)}${lost}`],
+            ["Reused", job.reusedTasks > 0n && counted(job.reusedTasks, "task")],
+            ["Publishing", job.publishing > 0n && counted(job.publishing, "task")],
+            ["Estimated cost", job.costNanos !== undefined && cost(job.costNanos)],
+            ["Reason", job.reason],
+            ["Reported progress", reported?.filter(Boolean).join(" · ")],
+          ]}
+        />
+        {job.taskCount > 1n && (
+          <div class="job-progress">
+            <StateBar counts={job.tasks} />
+            <ul class="legend">
+              {STATES.filter((state) => job.tasks?.[state]).map((state) => (
+                <li key={state}>
+                  <span class={`swatch fill tone-${state}`} />
+                  <a class="quiet" href={href(["jobs", job.id, "tasks"], { state })}>
+                    <strong>{count(total(job.tasks, [state]))}</strong> {state}
+                  </a>
+                </li>
+              ))}
+            </ul>
+            <span class="muted">
+              {percent(ended(job.tasks) / Number(job.taskCount))} of{" "}
+              {counted(job.taskCount, job.nodes ? "node" : "task")} finished
+            </span>
+          </div>
+        )}
+      </div>
+    </Card>
+  );
+}

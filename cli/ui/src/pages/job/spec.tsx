@@ -1,0 +1,134 @@
+// A job as it was submitted.
+
+import type { Duration } from "@bufbuild/protobuf/wkt";
+import type { Job } from "@proto/jobs_pb";
+import { type Constraint, type JobSpec, Launch } from "@proto/spec_pb";
+import type { ComponentChildren } from "preact";
+import { useState } from "preact/hooks";
+import { bytes, count, dateTime, milliseconds, resources, seconds, span } from "../../format";
+import { useCaller } from "../../grid/caller";
+import { Command, Copyable } from "../../parts/command";
+import { Card, Facts } from "../../parts/layout";
+import { Empty } from "../../parts/placeholders";
+import { jobHref } from "../../route";
+import { shellWords } from "../../shell-words";
+import { condition } from "../flow/model";
+
+const MAX_LISTED = 100;
+
+export function Spec({ job }: { job: Job }) {
+  const { spec } = job;
+  const readable = useCaller().mayRead(job);
+  if (!spec) return <Empty title="The grid no longer has this job's spec" />;
+  return (
+    <div class="columns">
+      <div class="stack">
+        <Card title="Command">
+          <div class="stack">
+            {spec.command.length > 0 && <Copyable text={shellWords(spec.command)} />}
+            {spec.script.length > 0 && <pre class="excerpt script">{new TextDecoder().decode(spec.script)}</pre>}
+            {spec.command.length + spec.script.length === 0 && (
+              <p class="muted">{spec.image ? "The image's own command." : "A script, which you may not read."}</p>
+            )}
+          </div>
+        </Card>
+        <Environment spec={spec} readable={readable} />
+        {readable && (
+          <Card title="As a job file">
+            <Command words={["job", "export", `${job.id}`]} />
+          </Card>
+        )}
+      </div>
+      <Card title="Settings">
+        <Settings spec={spec} />
+      </Card>
+    </div>
+  );
+}
+
+function list(items: ComponentChildren[]) {
+  return (
+    items.length > 0 && (
+      <ul>
+        {items.slice(0, MAX_LISTED).map((item, position) => (
+          <li key={position}>{item}</li>
+        ))}
+        {items.length > MAX_LISTED && <li class="muted">and {count(items.length - MAX_LISTED)} more</li>}
+      </ul>
+    )
+  );
+}
+
+function constraint({ label, orLabels, values, negated, preferred }: Constraint): string {
+  const labels = [label, ...orLabels].join("|");
+  const text =
+    values.length > 0 ? `${labels}${negated ? "!=" : "="}${values.join()}` : `${negated ? "!" : ""}${labels}`;
+  return preferred ? `${text} (preferred)` : text;
+}
+
+function Settings({ spec }: { spec: JobSpec }) {
+  const time = (duration: Duration | undefined) => seconds(duration) > 0 && span(seconds(duration));
+  const start = milliseconds(spec.notBefore);
+  const indexes = spec.array?.ranges.map(({ first, last, step }) =>
+    first === last ? `${first}` : `${first}-${last}${step > 1n ? `:${step}` : ""}`,
+  );
+  const after = spec.after.map((dependency) => (
+    <>
+      <a href={jobHref(dependency.jobId)}>{`job ${dependency.jobId}`}</a> {condition(dependency)}
+    </>
+  ));
+  return (
+    <Facts
+      facts={[
+        [spec.nodes ? "Each node" : "Each task", resources(spec.resources)],
+        ["Alternatives", list(spec.alternatives.map(resources))],
+        ["Nodes", spec.nodes > 0 && spec.nodes],
+        ["Processes per node", spec.procs > 0 && spec.procs],
+        ["Command runs on", spec.nodes > 0 && (spec.launch === Launch.FIRST ? "the first node" : "each node")],
+        ["Indexes", list(indexes ?? [])],
+        ["Running at most", spec.maxRunning > 0 && count(spec.maxRunning)],
+        ["Failures at most", spec.maxFailures > 0 && count(spec.maxFailures)],
+        ["Not before", start !== undefined && dateTime(start)],
+        ["After", list(after)],
+        ["Time limit", time(spec.timeLimit) || "none"],
+        ["Queue time limit", time(spec.queueTimeLimit)],
+        ["Total time limit", time(spec.totalTimeLimit)],
+        ["Grace period", time(spec.grace)],
+        ["Retries", spec.atMostOnce ? "none; runs at most once" : (spec.retry?.retries ?? 0)],
+        ["Checkpoint", spec.checkpoint?.path],
+        ["Image", spec.image?.reference],
+        ["Directory", spec.chdir],
+        ["Constraints", list(spec.constraints.map(constraint))],
+        ["Licenses", list(Object.entries(spec.licenses).map(([name, seats]) => `${name} × ${seats}`))],
+        ["Inputs", list(spec.inputs.map(({ source, path }) => `${source} → ${path}`))],
+        ["Files", list(spec.files.map(({ path, blob }) => `${path} (${bytes(blob?.size ?? 0)})`))],
+        ["Archives", list(spec.archives.map(({ path, size }) => `${path} (${bytes(size)})`))],
+        ["Outputs", list(spec.outputs.map(({ glob, prefix }) => `${glob} → ${prefix}`))],
+        ["Reuses outputs", spec.reuse && "yes"],
+      ]}
+    />
+  );
+}
+
+/** Values may be passwords, and a screen may be shared, so they stay out of the document until you ask. */
+function Environment({ spec, readable }: { spec: JobSpec; readable: boolean }) {
+  const [shown, setShown] = useState(false);
+  const secrets = Object.entries(spec.secrets).map(([name, source]) => [name, `secret ${source}`] as const);
+  const variables = [...Object.entries(spec.env), ...secrets].sort(([one], [other]) => one.localeCompare(other));
+  if (variables.length === 0) return null;
+  const toggle = readable && (
+    <button type="button" onClick={() => setShown(!shown)}>
+      {shown ? "Hide values" : "Show values"}
+    </button>
+  );
+  return (
+    <Card title="Environment" note={!readable && "only the owner and operators can see the values"} controls={toggle}>
+      <Facts
+        facts={variables.map(([name, value]) => [
+          name,
+          shown ? <code>{value}</code> : <span class="muted">hidden</span>,
+        ])}
+      />
+    </Card>
+  );
+}
