@@ -10,6 +10,7 @@ mod python;
 mod test;
 mod tidy;
 mod tools;
+mod ui;
 mod upgrade;
 mod wheel;
 mod workspace;

@@ -12,6 +12,7 @@ mod release;
 pub mod ruff;
 mod simulation;
 pub mod steps;
+mod ui;
 
 use std::{
     env, fmt, fs,

@@ -1,5 +1,6 @@
 //! The house rules that a program can check.
 
+mod dashboard;
 mod dependencies;
 mod files;
 mod layers;
@@ -15,7 +16,7 @@ use std::{
 use anyhow::Context;
 use walkdir::WalkDir;
 
-use crate::workspace::Workspace;
+use crate::{ui, workspace::Workspace};
 
 /// One rule, and what breaks it.
 pub struct Finding {
@@ -63,6 +64,7 @@ pub fn check(workspace: &Workspace) -> anyhow::Result<Vec<Finding>> {
         },
         Finding { rule: "a release has no unoptimised crate", broken: profiles::unoptimised(&sources)? },
         Finding { rule: "programs and tests share what they build on", broken: dependencies::unshared(workspace)? },
+        Finding { rule: "the dashboard's build is current", broken: dashboard::stale(&workspace.root)? },
         Finding { rule: "nothing is left to do later", broken: words::unfinished(&sources) },
         Finding { rule: "no file is longer than it can be read", broken: files::long(&sources) },
         Finding { rule: "the README names the commands", broken: files::readme(&sources) },
@@ -75,11 +77,13 @@ fn sources(root: &Path) -> anyhow::Result<Vec<Source>> {
     let written = |path: &Path| {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         let extension = path.extension().and_then(|extension| extension.to_str()).unwrap_or_default();
-        matches!(extension, "rs" | "py" | "md" | "proto" | "toml" | "c" | "sh" | "txt") || name == "run"
+        matches!(extension, "rs" | "py" | "md" | "proto" | "toml" | "c" | "sh" | "txt" | "ts" | "tsx" | "css")
+            || name == "run"
     };
     let skipped = |path: &Path| {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        matches!(name, "target" | ".git" | "_generated" | ".venv" | "node_modules")
+        matches!(name, "target" | ".git" | "_generated" | ".venv" | "node_modules" | "test-results")
+            || [ui::DIST, ui::GENERATED].iter().any(|built| path == root.join(built))
     };
     let mut sources = Vec::new();
     for entry in WalkDir::new(root).sort_by_file_name().into_iter().filter_entry(|entry| !skipped(entry.path())) {

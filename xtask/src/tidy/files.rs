@@ -14,7 +14,8 @@ const COMMANDS: [&str; 5] =
 
 /// Source files with more than `MOST_LINES` lines.
 pub fn long(sources: &[Source]) -> Vec<Broken> {
-    let code = |source: &&Source| [".rs", ".py", ".proto"].iter().any(|ending| source.path.ends_with(ending));
+    let code =
+        |source: &&Source| [".rs", ".py", ".proto", ".ts", ".tsx"].iter().any(|ending| source.path.ends_with(ending));
     let excused = |source: &Source| LONG.iter().any(|(path, _)| *path == source.path);
     let too_long = sources.iter().filter(code).filter(|source| !excused(source)).filter_map(|source| {
         let lines = source.text.lines().count();
