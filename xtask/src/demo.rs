@@ -163,7 +163,7 @@ fn inputs(root: &Path, folder: Option<&Path>) -> anyhow::Result<Vec<Input>> {
         // Names go into a list of lines and into URLs, so files with unusual names are left out.
         let name = path.strip_prefix(&base).ok().and_then(Path::to_str).unwrap_or_default().to_owned();
         let plain = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
-        if small && !name.is_empty() && name.chars().all(plain) && !name.contains("..") {
+        if small && !name.ends_with(".png") && !name.is_empty() && name.chars().all(plain) && !name.contains("..") {
             inputs.push(Input { path, name });
         }
     }

@@ -46,6 +46,8 @@ enum Command {
     Fix,
     /// Regenerate the reference pages, and build the manual into target/site
     Docs,
+    /// Build the dashboard's page into cli/ui/dist; needs Node.js
+    Ui,
     /// Record the public interface of a release, for the test step `compat`
     RecordInterface {
         /// A checkout of the released commit
@@ -139,6 +141,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Soak { filter } => test::soak(&workspace, &interrupt, filter.as_deref()),
         Command::Fix => fix(&workspace, &interrupt),
         Command::Docs => docs::run(&workspace, &interrupt),
+        Command::Ui => ui::run(&workspace, &interrupt),
         Command::RecordInterface { checkout, programs } => {
             test::compat::record(&workspace, &interrupt, &checkout, &programs)
         }

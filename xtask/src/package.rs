@@ -14,6 +14,7 @@ use anyhow::{Context, bail, ensure};
 use crate::{
     process::{self, Interrupt},
     python::on_path,
+    ui,
     workspace::{BINARIES, Workspace},
 };
 
@@ -106,7 +107,8 @@ fn lay_out(workspace: &Workspace, interrupt: &Interrupt, prefix: &Path) -> anyho
     let programs = programs().map(|name| (workspace.program(name), format!("bin/{name}")));
     let texts = ["LICENSE", "README.md", "CHANGELOG.md", "SECURITY.md"];
     let texts = texts.map(|name| (workspace.root.join(name), format!("share/doc/millgrid/{name}")));
-    for (from, to) in programs.chain(texts) {
+    let licenses = (workspace.root.join(ui::LICENSES), "share/doc/millgrid/dashboard-licenses.txt".to_owned());
+    for (from, to) in programs.chain(texts).chain([licenses]) {
         fs::copy(&from, place(prefix, &to)?).with_context(|| format!("can't copy {}", from.display()))?;
     }
     let millgrid = || Command::new(prefix.join("bin/millgrid"));

@@ -29,7 +29,7 @@ use crate::{package, process::Interrupt, workspace::Workspace};
 
 /// The steps that start the built programs.
 const NEED_PROGRAMS: &[&str] =
-    &["compat", "docs", "units", "cgroup2", "e2e", "python", "infrastructure", "simulation", "release"];
+    &["compat", "docs", "units", "cgroup2", "e2e", "ui", "python", "infrastructure", "simulation", "release"];
 
 /// What to run.
 #[derive(clap::Args)]
@@ -37,7 +37,7 @@ pub struct Options {
     /// Run this step alone; may be given several times
     #[arg(long, value_name = "STEP")]
     only: Vec<String>,
-    /// Only tests with this in their name (steps `units`, `e2e`, `python` and `infrastructure`)
+    /// Only tests with this in their name (steps `units`, `e2e`, `ui`, `python` and `infrastructure`)
     filter: Option<String>,
 }
 

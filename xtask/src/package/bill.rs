@@ -7,7 +7,7 @@ use anyhow::Context;
 use super::place;
 use crate::{
     process::{self, Interrupt},
-    tools,
+    tools, ui,
     workspace::Workspace,
 };
 
@@ -20,14 +20,17 @@ const PACKAGES: [(&str, &str); 4] =
 /// The lock file, and the directories that hold the workspace's crates.
 const COPIED: [&str; 9] = ["Cargo.lock", "cli", "coordinator", "lib", "machine", "proto", "tests", "worker", "xtask"];
 
-/// Returns a CycloneDX 1.5 document, in JSON, of the crates that the programs are built from.
+/// Returns a CycloneDX 1.5 document, in JSON, of the crates and npm packages that the programs are built from.
 pub fn of_materials(workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Result<String> {
     let program = tools::cargo(workspace, "cargo-cyclonedx", CYCLONEDX_VERSION, interrupt)?;
     // The tool writes one document per crate, beside its manifest. In a copy of the workspace, a crate that depends on all
     // programs gives one document for the release, and the sources stay untouched.
     let folder = tempfile::tempdir()?;
-    let mut copy = Command::new("cp");
-    process::output(copy.arg("-r").args(COPIED).arg(folder.path()).current_dir(&workspace.root), interrupt)?;
+    let archive = folder.path().join("sources.tar");
+    let mut pack = Command::new("tar");
+    pack.arg("--exclude=node_modules").arg("-cf").arg(&archive).args(COPIED).current_dir(&workspace.root);
+    process::output(&mut pack, interrupt)?;
+    process::output(Command::new("tar").arg("-xf").arg(&archive).current_dir(&folder), interrupt)?;
     let mut manifest = fs::read_to_string(workspace.root.join("Cargo.toml"))?;
     manifest += "[package]\nname = 'millgrid'\nversion.workspace = true\nlicense.workspace = true\n[dependencies]\n";
     for (name, directory) in PACKAGES {
@@ -43,5 +46,9 @@ pub fn of_materials(workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Res
     process::output(cyclonedx.current_dir(&folder), interrupt)?;
     let bill = fs::read_to_string(folder.path().join("millgrid.cdx.json")).context("cargo-cyclonedx wrote no file")?;
     // References to this repository's crates would name directories of the build machine.
-    Ok(bill.replace(&format!("file://{}", folder.path().display()), "file://.") + "\n")
+    let bill = bill.replace(&format!("file://{}", folder.path().display()), "file://.");
+    let mut bill: serde_json::Value = serde_json::from_str(&bill)?;
+    let components = bill["components"].as_array_mut().context("cargo-cyclonedx listed no components")?;
+    components.extend(ui::components(&workspace.root)?);
+    Ok(format!("{bill:#}\n"))
 }

@@ -64,7 +64,7 @@ fn check(surroundings: &Surroundings, with_bill: bool) -> anyhow::Result<Tally> 
 fn check_bill(text: &str) -> anyhow::Result<()> {
     let bill: serde_json::Value = serde_json::from_str(text)?;
     let has = |name: &str| bill["components"].as_array().is_some_and(|all| all.iter().any(|one| one["name"] == name));
-    for name in ["ratatui", "raft", "landlock", "aws-sdk-autoscaling"] {
+    for name in ["ratatui", "raft", "landlock", "aws-sdk-autoscaling", "preact"] {
         ensure!(has(name), "the bill of materials lacks `{name}`");
     }
     ensure!(!has("proptest"), "the bill of materials lists `proptest`, which only tests use");

@@ -8,7 +8,7 @@ use std::{
 };
 
 use super::{
-    Tally, cgroup2, compat, deny, images, infrastructure, leftovers, libtest, python, release, ruff, simulation,
+    Tally, cgroup2, compat, deny, images, infrastructure, leftovers, libtest, python, release, ruff, simulation, ui,
 };
 use crate::{
     docs,
@@ -60,6 +60,7 @@ pub const STEPS: &[Step] = &[
     Step { name: "units", about: "the tests of every crate", run: units },
     Step { name: "cgroup2", about: "limits and systemd with cgroup v2, in a virtual machine", run: cgroup2::run },
     Step { name: "e2e", about: "real processes, driven through the command line", run: e2e },
+    Step { name: "ui", about: "the dashboard's page: lints, its build, and tests in Chromium", run: ui::run },
     Step { name: "python", about: "the Python package: types, and its tests against real processes", run: python::run },
     Step { name: "infrastructure", about: "Terraform and Packer, without AWS", run: infrastructure::run },
     Step { name: "simulation", about: "a grid on one thread, with faults", run: simulation::run },
