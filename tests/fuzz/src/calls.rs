@@ -75,6 +75,9 @@ impl Grid {
                         self.commit(data);
                     }
                     Effect::Read { context } => self.tell(Input::ReadReady { context, index: self.index }),
+                    Effect::Summarize { call, summary } => {
+                        self.tell(Input::Summarized { call, result: summary.compute(&Default::default()) });
+                    }
                     Effect::Halt { reason } => panic!("the core halts: {reason}"),
                     _ => {}
                 }
@@ -150,6 +153,23 @@ pub(crate) fn client_seeds() -> Vec<Vec<u8>> {
         Request::WatchJobs(v1::WatchJobsRequest { job_ids: vec![1], tasks: true, ..Default::default() }),
         Request::SetJob(v1::SetJobRequest { job_id: 1, priority: Some(3), ..Default::default() }),
         Request::ListJobs(v1::ListJobsRequest { all: true, page_size: 3, ..Default::default() }),
+        Request::CountJobs(v1::CountJobsRequest { filter: None, group_by: 3, label: "a".to_owned() }),
+        Request::GetTaskMap(v1::GetTaskMapRequest { job_id: 1, first: 1, count: 8, cells: 3 }),
+        Request::GetTimeline(v1::GetTimelineRequest {
+            job_id: 1,
+            start_time: Some(proto::Timestamp { seconds: -1, nanos: 1 }),
+            max_attempts: 1,
+            intervals: 3,
+            ..Default::default()
+        }),
+        Request::GetJobUsage(v1::GetJobUsageRequest { job_id: 1 }),
+        Request::GetFlow(v1::GetFlowRequest { job_id: 1, max_jobs: 2 }),
+        Request::GetSeries(v1::GetSeriesRequest {
+            scope: v1::SeriesScope::Queue.into(),
+            name: "default".to_owned(),
+            window: Some(proto::Duration { seconds: 60, nanos: 0 }),
+            max_points: 4,
+        }),
     ];
     requests.map(|request| CallRequest { request: Some(request) }.encode_to_vec()).into()
 }

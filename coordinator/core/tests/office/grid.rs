@@ -111,6 +111,9 @@ impl Grid {
                 let archives = if self.readable { segments.iter().map(read).collect() } else { None };
                 self.tell(member, Input::HistoryRead { ticket, archives });
             }
+            Effect::Summarize { call, summary } => {
+                self.tell(member, Input::Summarized { call, result: summary.compute(&Default::default()) });
+            }
             Effect::Snapshot { index, .. } => {
                 self.snapshots[member].push(index);
                 self.tell(member, Input::SnapshotEnded { index, stored: true });

@@ -13,6 +13,7 @@ mod followers;
 mod gangs;
 mod grid;
 mod history;
+mod insights;
 mod marks;
 mod office;
 mod old_workers;

@@ -166,6 +166,7 @@ fn run_all(grid: &Grid, examples: &[String]) {
         let output = grid.shell(&match line.strip_prefix("millgrid") {
             // Only a task may call these.
             Some(rest) if has(&["progress", "notify"]) => format!("millgrid run -- $(command -v millgrid){rest}"),
+            _ if has(&["ui"]) => format!("BROWSER=true MILLGRID_TIMEOUT=1s {line} || [ $? = 124 ]"),
             _ if has(&["--watch"]) => format!("MILLGRID_TIMEOUT=3s {line} || [ $? = 124 ]"),
             _ => line,
         });

@@ -13,6 +13,7 @@ mod changing;
 mod checkpoints;
 mod cluster;
 mod configuration;
+mod dashboard;
 mod dependencies;
 mod dev;
 mod disasters;
