@@ -2,6 +2,7 @@
 
 mod array;
 mod command_line;
+mod dashboard;
 mod dispatch;
 mod failover;
 mod grid_start;
@@ -14,6 +15,7 @@ mod sessions;
 mod spawn;
 mod staging;
 mod submits;
+mod waiting;
 
 use std::{fs, path::Path, process::Command, time::Duration};
 
@@ -32,13 +34,17 @@ pub struct Measurement {
     pub measure: fn() -> anyhow::Result<Vec<Figure>>,
 }
 
-/// This measurement runs only on request, since it needs other programs to compare with.
-pub const STAGING: Measurement = Measurement { bars: &staging::BARS, measure: staging::measure };
+/// Measurements that run only on request, since they need other programs, by the start of their figures' names.
+pub const ON_REQUEST: [(&str, Measurement); 2] = [
+    ("staging", Measurement { bars: &staging::BARS, measure: staging::measure }),
+    ("dashboard", Measurement { bars: &dashboard::BARS, measure: || without_workers(dashboard::measure) }),
+];
 
 /// The measurements that run by default.
-pub const MEASUREMENTS: [Measurement; 13] = [
+pub const MEASUREMENTS: [Measurement; 14] = [
     Measurement { bars: &[spawn::RATIO, spawn::SANDBOXED], measure: spawn::measure },
     Measurement { bars: &dispatch::BARS, measure: || without_workers(dispatch::measure) },
+    Measurement { bars: &[waiting::RATIO], measure: || without_workers(waiting::measure) },
     Measurement { bars: &submits::BARS, measure: || without_workers(submits::measure) },
     Measurement { bars: &latency::BARS, measure: latency::measure },
     Measurement { bars: &array::BARS, measure: || without_workers(array::measure) },
@@ -54,6 +60,12 @@ pub const MEASUREMENTS: [Measurement; 13] = [
 
 /// A generous timeout against hangs; the figures have the real bounds.
 const PATIENCE: Duration = Duration::from_secs(120);
+
+/// A size divided by `BENCH_SHRINK`, for trying a change of a measurement quickly. The figures then mean nothing.
+fn shrunk(size: u64) -> u64 {
+    let divisor = std::env::var("BENCH_SHRINK").ok().and_then(|divisor| divisor.parse().ok());
+    size.div_ceil(divisor.map_or(1, std::num::NonZeroU64::get))
+}
 
 fn milliseconds(time: Duration) -> f64 {
     time.as_secs_f64() * 1000.0

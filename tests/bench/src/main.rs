@@ -21,7 +21,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[derive(Parser)]
 #[command(name = "bench", bin_name = "cargo xtask bench")]
 struct Options {
-    /// One figure's name, the start of several and a `*`, or `staging`; all but those of staging if left out
+    /// One figure's name, the start of several and a `*`, `staging` or `dashboard`; all but those two if left out
     name: Option<String>,
     /// How to write the result
     #[arg(short, long, value_enum, default_value = "table")]
@@ -38,9 +38,10 @@ enum Format {
 
 fn main() -> anyhow::Result<ExitCode> {
     let mut options = Options::parse();
-    let is_staging = options.name.as_ref().is_some_and(|name| name.starts_with("staging"));
-    let measurements = if is_staging { &[figures::STAGING][..] } else { &figures::MEASUREMENTS };
-    options.name.take_if(|name| name == "staging");
+    let is_requested = |group: &str| options.name.as_ref().is_some_and(|name| name.starts_with(group));
+    let requested = figures::ON_REQUEST.into_iter().find(|(group, _)| is_requested(group));
+    let measurements = requested.as_ref().map_or(&figures::MEASUREMENTS[..], |(_, one)| std::slice::from_ref(one));
+    options.name.take_if(|name| requested.as_ref().is_some_and(|(group, _)| name == group));
     let is_meant =
         |wanted: &str, name: &str| wanted.strip_suffix('*').map_or(wanted == name, |start| name.starts_with(start));
     let chosen = |name: &str| options.name.as_ref().is_none_or(|wanted| is_meant(wanted, name));

@@ -19,14 +19,14 @@ const DEPTH: Bar = Bar::at_least("dispatch_depth_ratio", "tasks/s", 0.9, 1.0);
 pub const BARS: [Bar; 3] = [RATE, CPU, DEPTH];
 
 /// Simulated workers, and tasks that each may run at once: 10,000 slots.
-const SESSIONS: usize = 100;
-const SLOTS: u64 = 100;
+pub const SESSIONS: usize = 100;
+pub const SLOTS: u64 = 100;
 /// Tasks of one array.
 const ARRAY: u64 = 10_000;
 /// Arrays of one submit.
 const IN_A_SUBMIT: u64 = 100;
 /// Tasks that are queued when there are few, and when there are many.
-const SHALLOW: u64 = 10_000;
+pub const SHALLOW: u64 = 10_000;
 const DEEP: u64 = 10_000_000;
 /// Measurement windows at each queue depth.
 const WINDOWS: usize = 3;
@@ -38,7 +38,7 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let (_, leader) = grid.leader()?;
     let client = clients::connect(grid, 1).await?.remove(0);
     let fleet = Fleet::start(grid, SESSIONS, SLOTS, PATIENCE).await?;
-    let mut queue = Queue { client: client.clone(), arrays: 0 };
+    let mut queue = Queue::new(client.clone(), &fleet);
 
     let shallow = queue.windows(&fleet, leader, SHALLOW).await?;
     eprintln!("  {SHALLOW} queued: {shallow}");
@@ -56,8 +56,9 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
 }
 
 /// The measurements at one queue depth.
-struct Windows {
-    rates: Vec<f64>,
+pub struct Windows {
+    /// Tasks a second, in each window.
+    pub rates: Vec<f64>,
     cpus: Vec<f64>,
 }
 
@@ -69,14 +70,21 @@ impl std::fmt::Display for Windows {
 }
 
 /// The submitter that keeps the queue filled.
-struct Queue {
+pub struct Queue {
     client: Jobs,
     arrays: u64,
+    /// Tasks that were granted before this submitter began.
+    earlier: u64,
 }
 
 impl Queue {
+    /// A submitter for a fleet that has nothing else to do.
+    pub fn new(client: Jobs, fleet: &Fleet) -> Self {
+        Self { client, arrays: 0, earlier: fleet.now().granted }
+    }
+
     /// Keeps so many tasks queued and measures meanwhile; the first second doesn't count.
-    async fn windows(&mut self, fleet: &Fleet, leader: u64, depth: u64) -> anyhow::Result<Windows> {
+    pub async fn windows(&mut self, fleet: &Fleet, leader: u64, depth: u64) -> anyhow::Result<Windows> {
         let mut windows = Windows { rates: Vec::new(), cpus: Vec::new() };
         self.fill(fleet, depth).await?;
         self.keep(fleet, depth, Duration::from_secs(1)).await?;
@@ -91,7 +99,8 @@ impl Queue {
         Ok(windows)
     }
 
-    async fn keep(&mut self, fleet: &Fleet, depth: u64, span: Duration) -> anyhow::Result<()> {
+    /// Keeps so many tasks queued for this long.
+    pub async fn keep(&mut self, fleet: &Fleet, depth: u64, span: Duration) -> anyhow::Result<()> {
         let start = Instant::now();
         while start.elapsed() < span {
             self.fill(fleet, depth).await?;
@@ -113,6 +122,6 @@ impl Queue {
     }
 
     fn queued(&self, now: Snapshot) -> u64 {
-        (self.arrays * ARRAY).saturating_sub(now.granted)
+        (self.arrays * ARRAY).saturating_sub(now.granted - self.earlier)
     }
 }

@@ -1,6 +1,7 @@
 //! Many simulated workers.
 
 use std::{
+    collections::BTreeMap,
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
@@ -35,6 +36,17 @@ pub struct Snapshot {
 impl Fleet {
     /// Starts so many workers with so many slots each, spread over the coordinators; returns when all have a session.
     pub async fn start(grid: &Loaded, sessions: usize, slots: u64, patience: Duration) -> anyhow::Result<Self> {
+        Self::start_labelled(grid, sessions, slots, BTreeMap::new(), patience).await
+    }
+
+    /// Like `start`, for workers with these labels.
+    pub async fn start_labelled(
+        grid: &Loaded,
+        sessions: usize,
+        slots: u64,
+        labels: BTreeMap<String, String>,
+        patience: Duration,
+    ) -> anyhow::Result<Self> {
         let tally = Arc::new(Tally::default());
         let endpoints: Arc<[String]> = grid.endpoints.as_slice().into();
         let mut workers = JoinSet::new();
@@ -45,6 +57,7 @@ impl Fleet {
                 tls: grid.authority.worker(&format!("sim-{number}"))?,
                 spread: number,
                 slots,
+                labels: labels.clone(),
                 phase: Duration::from_millis(3_000 * (number as u64 + 1) / sessions as u64),
                 tally: Arc::clone(&tally),
             };

@@ -49,6 +49,15 @@ impl Loaded {
         Ok(client::Grid::connect(self.settings.clone())?)
     }
 
+    /// The same, for the coordinator of this name alone.
+    pub async fn client_of(&self, name: &str) -> anyhow::Result<client::Grid> {
+        let status = self.client()?.cluster().status(Default::default()).await?;
+        let member = status.members.into_iter().find(|member| member.name == name).context("no such member")?;
+        let mut settings = self.settings.clone();
+        settings.endpoints = vec![member.address];
+        Ok(client::Grid::connect(settings)?)
+    }
+
     /// A connection as a client, to the coordinator of this number.
     pub async fn channel(&self, number: usize) -> anyhow::Result<Channel> {
         let url = &self.endpoints[number % self.endpoints.len()];

@@ -1,7 +1,7 @@
 //! One simulated worker: it holds a session as an agent does, and ends every task at once without starting anything.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -60,6 +60,7 @@ pub struct Settings {
     pub tls: ClientTlsConfig,
     pub spread: usize,
     pub slots: u64,
+    pub labels: BTreeMap<String, String>,
     /// The delay before the first renewal, which spreads a fleet's renewals over their interval.
     pub phase: Duration,
     pub tally: Arc<Tally>,
@@ -183,7 +184,7 @@ impl Worker {
         message(worker_message::Message::Open(OpenSession {
             resume,
             pool: "local".to_owned(),
-            labels: Default::default(),
+            labels: self.settings.labels.clone(),
             capacity: Some(capacity),
             version: "bench".to_owned(),
             machine: None,

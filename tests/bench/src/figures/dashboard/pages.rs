@@ -1,0 +1,96 @@
+//! The calls that the pages of `cli/ui/src/pages/` repeat, and their pauses.
+
+use std::{pin::Pin, sync::Arc, time::Duration};
+
+use client::{Error, Grid};
+use proto::{methods::Unary, v1};
+use tokio::time::sleep;
+
+type Answer = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
+
+/// One open tab.
+pub struct Page {
+    pub name: &'static str,
+    pub polls: Vec<Poll>,
+}
+
+/// A call that a page repeats.
+#[derive(Clone)]
+pub struct Poll {
+    pause: Duration,
+    call: Arc<dyn Fn(Grid) -> Answer + Send + Sync>,
+}
+
+impl Poll {
+    pub fn once(&self, grid: Grid) -> Answer {
+        (self.call)(grid)
+    }
+
+    /// Repeats the call until it fails.
+    pub async fn repeat(self, grid: Grid) -> Error {
+        loop {
+            if let Err(error) = self.once(grid.clone()).await {
+                return error;
+            }
+            sleep(self.pause).await;
+        }
+    }
+}
+
+fn every<R: Unary + Clone + Sync>(seconds: u64, request: R) -> Poll {
+    let call = move |grid: Grid| -> Answer {
+        let request = request.clone();
+        Box::pin(async move { grid.unary("", &request).await.map(drop) })
+    };
+    Poll { pause: Duration::from_secs(seconds), call: Arc::new(call) }
+}
+
+/// Ten tabs, each with another page. `job_id` is the large array.
+pub fn all(job_id: u64) -> Vec<Page> {
+    let all = || v1::ListJobsRequest { all: true, page_size: 100, ..Default::default() };
+    let count = |group_by: v1::count_jobs_request::GroupBy| {
+        every(3, v1::CountJobsRequest { filter: Some(all()), group_by: group_by.into(), label: String::new() })
+    };
+    let total = || count(v1::count_jobs_request::GroupBy::Unspecified);
+    let series = |scope: v1::SeriesScope| every(5, v1::GetSeriesRequest { scope: scope.into(), ..Default::default() });
+    let job = || every(2, v1::GetJobRequest { job_id, last: false });
+    let worker = || "sim-0".to_owned();
+    let page = |name, polls| Page { name, polls };
+    vec![
+        page("jobs", vec![total(), every(3, all()), series(v1::SeriesScope::Grid)]),
+        page(
+            "jobs by owner",
+            vec![total(), count(v1::count_jobs_request::GroupBy::Owner), series(v1::SeriesScope::Grid)],
+        ),
+        page(
+            "job",
+            vec![
+                job(),
+                every(3, v1::GetTaskMapRequest { job_id, ..Default::default() }),
+                every(10, v1::GetJobUsageRequest { job_id }),
+                every(5, v1::GetFlowRequest { job_id, max_jobs: 0 }),
+            ],
+        ),
+        page("tasks", vec![job(), every(3, v1::ListTasksRequest { job_id, page_size: 100, ..Default::default() })]),
+        page("timeline", vec![job(), every(5, v1::GetTimelineRequest { job_id, ..Default::default() })]),
+        page(
+            "queues",
+            vec![
+                every(3, v1::ListQueuesRequest::default()),
+                every(10, v1::ListLicensesRequest::default()),
+                series(v1::SeriesScope::Queue),
+            ],
+        ),
+        page("pools", vec![every(5, v1::ListPoolsRequest::default()), series(v1::SeriesScope::Pool)]),
+        page("workers", vec![every(5, v1::ListWorkersRequest::default())]),
+        page(
+            "worker",
+            vec![
+                every(5, v1::GetWorkerRequest { name: worker() }),
+                every(3, v1::ListJobsRequest { worker: worker(), ..all() }),
+                every(5, v1::GetTimelineRequest { worker: worker(), ..Default::default() }),
+            ],
+        ),
+        page("cluster", vec![every(10, v1::GetClusterStatusRequest::default())]),
+    ]
+}
