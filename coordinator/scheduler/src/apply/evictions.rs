@@ -1,0 +1,300 @@
+//! Evictions and requeues. Both ask attempts to stop with the cause `preempted`, which costs their tasks nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proto::{
+    internal::{JobSubmission, Preempt, RequeueTasks, preempt},
+    v1::{AttemptKey, Cause},
+};
+
+use super::{
+    Step,
+    cancel::{admit_selection, cut, selected},
+    ends::Ending,
+};
+use crate::{
+    Event, Outcome, Rejection, State,
+    job::{Job, Kill, Phase},
+    limits,
+    preemption::{Claim, Eviction, Grounds, Staying},
+    queue::{DEFAULT, Load},
+    shape::Shape,
+};
+
+/// A claim that was found valid.
+struct Approved {
+    shape: Shape,
+    /// For each victim, its job and the ordinals of its leases.
+    victims: Vec<(u64, Vec<u32>)>,
+}
+
+/// The claims that exist and the load that stays, while the claims of one command are checked one after the other.
+struct Review<'s> {
+    state: &'s State,
+    staying: Staying<'s>,
+    /// The claims of each queue, as a load.
+    claimed: BTreeMap<&'s str, Load>,
+    /// The number of claims of each job, and of each of its tasks whose memory has grown.
+    claims: BTreeMap<(u64, Option<u32>), u32>,
+    /// By session: the room that is free or will be, and the part of it that is claimed.
+    rooms: BTreeMap<u64, (Shape, Shape)>,
+    taken: BTreeSet<(u64, u32)>,
+}
+
+impl State {
+    pub(crate) fn admit_preempt(&self, preempt: &Preempt) -> Result<(), Rejection> {
+        let count = |of: fn(&preempt::Claim) -> usize| preempt.claims.iter().map(of).sum::<usize>();
+        let most = limits::VICTIMS_IN_AN_ENTRY;
+        Rejection::at_most("claims", count(|claim| claim.victims.len()), most, "the entry evicts {} attempts")?;
+        Rejection::at_most("claims", count(|claim| claim.sessions.len()), most, "the entry claims room for {} tasks")
+    }
+
+    /// Refuses a job that may run only once, if its queue's tasks may be evicted.
+    pub(super) fn admit_preemptible(&self, job: &JobSubmission) -> Result<(), Rejection> {
+        let name = if job.queue.is_empty() { DEFAULT } else { &job.queue };
+        if !job.at_most_once || !self.queues.get(name).is_some_and(|queue| queue.policy.preemptible) {
+            return Ok(());
+        }
+        let message = format!("queue `{name}` is preemptible, so it takes no job that may run at most once");
+        Err(Rejection::conflict("PREEMPTIBLE_QUEUE", message)
+            .field("at_most_once")
+            .hint("submit it to another queue, or allow it to be restarted"))
+    }
+
+    pub(crate) fn admit_requeue(&self, requeue: &RequeueTasks) -> Result<(), Rejection> {
+        let id = requeue.job_id;
+        let not_running = |message: String| {
+            Rejection::conflict("NOT_RUNNING", message)
+                .hint(format!("queued tasks start by themselves, and `millgrid retry {id}` runs finished ones again"))
+        };
+        let Some(job) = self.jobs.get(id) else {
+            return Err(match self.jobs.gone(id) {
+                Some(_) => not_running(format!("job {id} has finished")),
+                None => Rejection::job_not_found("job_id", id),
+            });
+        };
+        admit_selection(job, &requeue.tasks)?;
+        if job.terms.at_most_once {
+            let message = format!("job {id} may run at most once, so it can't be requeued");
+            return Err(Rejection::conflict("AT_MOST_ONCE", message).hint("cancel it, and submit it again"));
+        }
+        if job.terms.nodes() > 1 && !requeue.tasks.is_empty() {
+            let message = format!("job {id} is a multi-node job, whose nodes can only be requeued together");
+            return Err(Rejection::invalid("ranges", message).hint(format!("use `millgrid job requeue {id}`")));
+        }
+        // Tasks that are being evicted or requeued already make no difference: they end as the caller wants.
+        let stays = |ordinal: &u32| job.records[ordinal].lease().and_then(|lease| lease.kill);
+        if leased(job, requeue).iter().any(|ordinal| stays(ordinal).is_none_or(|kill| kill.cause == Cause::Preempted)) {
+            return Ok(());
+        }
+        let tasks = if requeue.tasks.is_empty() { "tasks" } else { "selected tasks" };
+        Err(not_running(format!("none of the {tasks} of job {id} is running")))
+    }
+}
+
+/// The ordinals of the selected tasks that have a lease.
+fn leased(job: &Job, requeue: &RequeueTasks) -> BTreeSet<u32> {
+    let spans = selected(job, &requeue.tasks);
+    let within = spans.iter().flat_map(|span| job.records.range(span.first..span.end).filter(|(at, _)| span.has(**at)));
+    within.filter(|(_, record)| record.lease().is_some()).map(|(ordinal, _)| *ordinal).collect()
+}
+
+impl<'s> Review<'s> {
+    fn new(state: &'s State) -> Self {
+        let (mut claimed, mut claims) = (BTreeMap::<&str, Load>::new(), BTreeMap::new());
+        for claim in state.sessions.values().flat_map(|session| &session.claims) {
+            let Some(job) = state.jobs.get(claim.job) else { continue };
+            claimed.entry(&job.terms.queue).or_default().lease(&claim.shape, false);
+            *claims.entry((claim.job, claim.grown)).or_default() += 1;
+        }
+        Self { state, staying: Staying::of(state), claimed, claims, rooms: BTreeMap::new(), taken: BTreeSet::new() }
+    }
+
+    /// Checks a claim against the rules, and counts it if it is valid.
+    fn approve(&mut self, asked: &preempt::Claim) -> Option<Approved> {
+        let state = self.state;
+        let job = state.jobs.get(asked.job_id)?;
+        let (name, count) = (&*job.terms.queue, asked.sessions.len() as u32);
+        let shape = self.shape_of(job, asked)?;
+        let queue = state.queues.get(name).filter(|queue| queue.may_evict && !queue.paused)?;
+        let claimed = self.claimed.get(name).copied().unwrap_or_default();
+        let mut load = queue.load;
+        load.running += claimed.running;
+        load.used.add(&claimed.used);
+        let allowed = queue
+            .room(&load, &shape)
+            .min(queue.quotas.room(&job.terms.owner, &queue.load_of(&job.terms.owner), &shape))
+            .min(state.licenses.room(&job.terms.ask.licenses))
+            .min((limits::CLAIMS_OF_A_QUEUE as u64).saturating_sub(claimed.running));
+        if u64::from(count) > allowed {
+            return None;
+        }
+
+        let grounds = Grounds::new(name, queue, &load.with(&shape, count), &shape);
+        let ancestors = state.ancestors(job.text.spec());
+        let (mut staying, mut taken, mut victims) = (self.staying.clone(), BTreeSet::new(), Vec::new());
+        let mut rooms = BTreeMap::new();
+        for key in &asked.victims {
+            // An attempt that has ended or is stopping needs no eviction. The check of the room decides.
+            let victim = state.victim(key.job_id, key.ordinal).filter(|victim| victim.key.attempt == key.attempt);
+            let Some(victim) = victim else { continue };
+            let task = (victim.key.job_id, victim.key.ordinal);
+            if self.taken.contains(&task) || !taken.insert(task) {
+                continue;
+            }
+            let allowed = grounds.hold_against(&victim.job.terms.queue, victim.queue)
+                && victim.safe_until_ms <= state.time_ms
+                && !victim.is_among(&ancestors);
+            if !allowed || !staying.remove(&victim) {
+                return None;
+            }
+            for (_, lease) in victim.leases() {
+                self.room(&mut rooms, lease.session)?.0.add(&victim.shape());
+            }
+            victims.push((key.job_id, victim.leases().map(|(ordinal, _)| ordinal).collect()));
+        }
+        for id in &asked.sessions {
+            state.sessions.get(id).filter(|session| session.accepts() && job.terms.ask.unmet(&session.about).is_none())?;
+            let (room, claimed) = self.room(&mut rooms, *id)?;
+            claimed.add(&shape);
+            if !claimed.fits(room) {
+                return None;
+            }
+        }
+
+        self.staying = staying;
+        self.taken.extend(taken);
+        self.rooms.extend(rooms);
+        self.claimed.insert(name, claimed.with(&shape, count));
+        *self.claims.entry((asked.job_id, asked.grown)).or_default() += count;
+        Some(Approved { shape, victims })
+    }
+
+    /// The resources of each claimant, if the job has that many tasks that wait and have no claim yet.
+    fn shape_of(&self, job: &Job, asked: &preempt::Claim) -> Option<Shape> {
+        let (waiting, memory_mib) = match asked.grown {
+            None => (job.counts.pending, 0),
+            Some(ordinal) => {
+                let record = job.records.get(&ordinal).filter(|record| matches!(record.phase, Phase::Pending))?;
+                (u32::from(record.memory_mib > 0), record.memory_mib)
+            }
+        };
+        let claims = self.claims.get(&(asked.job_id, asked.grown)).copied().unwrap_or_default();
+        let (count, nodes) = (asked.sessions.len() as u32, job.terms.nodes());
+        let waits = job.startable() && count > 0 && claims + count <= waiting.min(job.room());
+        let shape = job.terms.ask.shapes.get(asked.alternative as usize)?;
+        let shape = Shape { memory_mib: shape.memory_mib.max(memory_mib), ..*shape };
+        (waits && (nodes <= 1 || count == nodes)).then_some(shape)
+    }
+
+    /// A session's entry in `rooms`, the copy that one claim changes.
+    fn room<'r>(&self, rooms: &'r mut BTreeMap<u64, (Shape, Shape)>, id: u64) -> Option<&'r mut (Shape, Shape)> {
+        let session = self.state.sessions.get(&id)?;
+        let from_state = || {
+            let mut room = session.free();
+            room.add(&self.state.leaving(session).0);
+            (room, session.claimed())
+        };
+        Some(rooms.entry(id).or_insert_with(|| self.rooms.get(&id).copied().unwrap_or_else(from_state)))
+    }
+}
+
+impl Step<'_> {
+    /// Returns the number of tasks that got a claim.
+    pub fn preempt(&mut self, preempt: &Preempt) -> Outcome {
+        for release in &preempt.releases {
+            let Some(session) = self.state.sessions.get_mut(&release.session) else { continue };
+            for _ in 0..release.count {
+                let Some(newest) = session.claims.iter().rposition(|claim| claim.job == release.job_id) else { break };
+                session.claims.remove(newest);
+            }
+        }
+        if preempt.claims.is_empty() {
+            return Outcome::Count(0);
+        }
+        let mut review = Review::new(self.state);
+        let approved: Vec<_> = preempt.claims.iter().filter_map(|asked| Some((asked, review.approve(asked)?))).collect();
+        let mut count = 0;
+        for (asked, Approved { shape, victims }) in approved {
+            for (victim, ordinals) in victims {
+                self.evict(victim, &ordinals, asked.job_id);
+            }
+            for id in &asked.sessions {
+                let until_ms = self.state.leaving(&self.state.sessions[id]).1;
+                let claim = Claim { job: asked.job_id, shape, alternative: asked.alternative, grown: asked.grown, until_ms };
+                self.state.sessions.get_mut(id).expect("it was looked up").claims.push(claim);
+                count += 1;
+            }
+        }
+        Outcome::Count(count)
+    }
+
+    fn evict(&mut self, id: u64, ordinals: &[u32], claimant: u64) {
+        let State { jobs, queues, time_ms, .. } = &mut *self.state;
+        let by = jobs.get(claimant).expect("it was looked up").terms.queue.clone();
+        let job = jobs.get_mut(id).expect("it was looked up");
+        let queue = queues.get_mut(&job.terms.queue).expect("a job's queue exists");
+        queue.losses.evictions += 1;
+        let extra = job.extra_mut();
+        extra.losses.evictions += 1;
+        extra.evicted_for = claimant;
+        let eviction = Eviction { claimant, by, since_ms: *time_ms, max_grace_ms: queue.policy.max_grace_ms };
+        self.ask_to_yield(id, ordinals.iter().copied(), &eviction);
+    }
+
+    pub fn requeue_tasks(&mut self, requeue: &RequeueTasks) -> Outcome {
+        let ordinals = leased(self.state.jobs.get(requeue.job_id).expect("it was looked up"), requeue);
+        let by = requeue.request.as_ref().map_or("", |request| cut(&request.owner, limits::NAME_BYTES)).into();
+        let eviction = Eviction { claimant: 0, by, since_ms: self.state.time_ms, max_grace_ms: 0 };
+        self.ask_to_yield(requeue.job_id, ordinals, &eviction);
+        Outcome::Job(requeue.job_id)
+    }
+
+    /// Asks leased tasks of a job to stop with the cause `preempted`, unless they are stopping already.
+    fn ask_to_yield(&mut self, id: u64, ordinals: impl IntoIterator<Item = u32>, eviction: &Eviction) {
+        let State { jobs, index, .. } = &mut *self.state;
+        let job = jobs.get_mut(id).expect("it was looked up");
+        for ordinal in ordinals {
+            let record = job.records.get_mut(&ordinal).expect("it was listed");
+            let key = AttemptKey { job_id: id, ordinal, attempt: record.attempt };
+            let Some(lease) = record.lease_mut().filter(|lease| lease.kill.is_none()) else { continue };
+            lease.kill = Some(Kill { index: *index, cause: Cause::Preempted });
+            self.events.push(Event::KillAsked { session: lease.session, key, cause: Cause::Preempted });
+            record.evictions += u16::from(!eviction.is_requeue());
+            record.eviction = Some(Box::new(eviction.clone()));
+        }
+        self.touch(id);
+    }
+
+    /// Decides whether an eviction or a requeue ended an attempt. If so, `killed` stays `Preempted`. If the attempt
+    /// ended before the signal, `killed` is cleared, and the end counts as any other.
+    pub(super) fn settle_eviction(&mut self, ending: &mut Ending) {
+        let State { jobs, queues, .. } = &mut *self.state;
+        let job = jobs.get_mut(ending.key.job_id).expect("an attempt is of a job");
+        let record = job.records.get_mut(&ending.key.ordinal).expect("an attempt has a record");
+        let eviction = record.eviction.take();
+        let Some(eviction) = eviction.filter(|_| ending.killed == Some(Cause::Preempted)) else { return };
+        let fact = &mut ending.fact;
+        match fact.cause {
+            // A worker of an older release reports any stop that it doesn't know as a cancel.
+            Cause::Preempted | Cause::Cancelled | Cause::Gang => {
+                let detail = match &*fact.detail {
+                    "" => eviction.describe(),
+                    detail => format!("{}; {detail}", eviction.describe()),
+                };
+                (fact.cause, fact.detail) = (Cause::Preempted, cut(&detail, limits::DETAIL_BYTES).into());
+            }
+            Cause::WorkerLost | Cause::SpotReclaimed => {}
+            _ => {
+                ending.killed = None;
+                return;
+            }
+        }
+        if !eviction.is_requeue() && !job.terms.has_checkpoint {
+            let queue = queues.get_mut(&job.terms.queue).expect("a job's queue exists");
+            for losses in [&mut queue.losses, &mut job.extra_mut().losses] {
+                losses.cpu_ms = losses.cpu_ms.saturating_add(fact.cpu_ms);
+            }
+        }
+    }
+}

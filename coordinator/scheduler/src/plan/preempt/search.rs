@@ -1,0 +1,296 @@
+//! The choice of victims: on which workers room is cheapest to make, and whom to evict there.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet, BinaryHeap},
+};
+
+use proto::v1::AttemptKey;
+
+use crate::{
+    State,
+    plan::worker::Worker,
+    preemption::{Grounds, Staying, Victim},
+    shape::Shape,
+};
+
+/// The possible victims on all workers, and what earlier claims of this plan have taken.
+#[derive(Debug)]
+pub(super) struct Search<'s> {
+    /// In the order in which they are taken; a position here identifies a victim.
+    candidates: Vec<Candidate<'s>>,
+    /// For each worker, its candidates in that order.
+    by_worker: Vec<Vec<usize>>,
+    books: Books<'s>,
+    now_ms: u64,
+    /// The number of leases that were looked at.
+    pub leases: u64,
+}
+
+#[derive(Debug)]
+struct Candidate<'s> {
+    victim: Victim<'s>,
+    harm: Harm,
+    /// The positions of the workers on which it frees room.
+    workers: Vec<usize>,
+}
+
+/// The harm of an eviction, least first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Harm {
+    /// The log time from which the eviction is allowed, at the earliest now.
+    ready_ms: u64,
+    started: bool,
+    tier: i32,
+    priority: i32,
+}
+
+/// The state that a choice of victims changes. A trial works on a copy.
+#[derive(Debug, Clone)]
+struct Books<'s> {
+    rooms: Vec<Room>,
+    taken: BTreeSet<usize>,
+    staying: Staying<'s>,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Room {
+    free: Shape,
+    /// The room that victims will free.
+    leaving: Shape,
+    claimed: Shape,
+}
+
+impl Room {
+    fn total(&self) -> Shape {
+        let mut total = self.free;
+        total.add(&self.leaving);
+        total
+    }
+}
+
+/// The room that a claimant wants, and the victims that it may take.
+#[derive(Debug)]
+pub(super) struct Want<'w> {
+    pub shape: Shape,
+    pub grounds: Grounds<'w>,
+    pub ancestors: &'w BTreeSet<(u64, u32)>,
+}
+
+/// Room for one task on one worker. The best offer is the least.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Offer {
+    /// The harm to the worst affected victim.
+    harm: Option<Harm>,
+    attempts: usize,
+    /// The victims, the last to be taken first.
+    victims: Vec<usize>,
+    worker: usize,
+}
+
+/// Room for some tasks of one job.
+#[derive(Debug, Default)]
+pub(super) struct Found {
+    /// The position of the worker of each task.
+    pub workers: Vec<usize>,
+    pub victims: Vec<AttemptKey>,
+    /// The attempts that are stopped, with each node of a multi-node job.
+    pub attempts: usize,
+    /// The log time at which the end of a protection allows more.
+    pub later_ms: Option<u64>,
+}
+
+impl<'s> Search<'s> {
+    pub fn new(state: &'s State, workers: &[Worker]) -> Self {
+        let positions: BTreeMap<u64, usize> = workers.iter().map(|worker| worker.session).zip(0..).collect();
+        let (mut rooms, mut candidates, mut leases) = (vec![Room::default(); workers.len()], Vec::new(), 0);
+        let mut multi_node = BTreeSet::new();
+        for (worker, room) in workers.iter().zip(&mut rooms) {
+            let Some(session) = state.sessions.get(&worker.session) else { continue };
+            room.leaving = state.leaving(session).0;
+            leases += session.holds.leases.len() as u64;
+            for &(id, ordinal) in &session.holds.leases {
+                if multi_node.contains(&id) {
+                    continue;
+                }
+                let Some(victim) = state.victim(id, ordinal) else { continue };
+                if victim.job.terms.nodes() > 1 {
+                    multi_node.insert(id);
+                }
+                let harm = Harm {
+                    ready_ms: victim.safe_until_ms.max(state.time_ms),
+                    started: victim.lease.start_ms.is_some(),
+                    tier: victim.queue.policy.tier,
+                    priority: victim.job.terms.priority,
+                };
+                let workers = victim.leases().filter_map(|(_, lease)| positions.get(&lease.session).copied()).collect();
+                candidates.push(Candidate { victim, harm, workers });
+            }
+        }
+        candidates.sort_unstable_by_key(|Candidate { victim, harm, .. }| {
+            (*harm, Reverse((victim.lease.granted_index, victim.key.job_id, victim.key.ordinal)))
+        });
+        let mut by_worker = vec![Vec::new(); workers.len()];
+        for (position, candidate) in candidates.iter().enumerate() {
+            candidate.workers.iter().for_each(|worker| by_worker[*worker].push(position));
+        }
+        let books = Books { rooms, taken: BTreeSet::new(), staying: Staying::of(state) };
+        Self { candidates, by_worker, books, now_ms: state.time_ms, leases }
+    }
+
+    /// Sets the capacity that is free on a worker by now, claimed or not, and the room that is claimed there.
+    pub fn set_room(&mut self, worker: usize, free: Shape, claimed: Shape) {
+        let room = &mut self.books.rooms[worker];
+        (room.free, room.claimed) = (free, claimed);
+    }
+
+    /// Makes room for up to `most` tasks on the `eligible` workers.
+    pub fn for_tasks(&mut self, want: &Want, eligible: &[usize], most: usize) -> Found {
+        let mut books = self.books.clone();
+        let mut offers = self.offers(&mut books, want, eligible);
+        let (mut found, mut victims) = (Found::default(), Vec::new());
+        while found.workers.len() < most
+            && let Some(offer) = self.best(&mut books, want, &mut offers)
+        {
+            found.later_ms = offer.harm.map(|harm| harm.ready_ms).filter(|ready_ms| *ready_ms > self.now_ms);
+            if found.later_ms.is_some() {
+                break;
+            }
+            let changed = self.accept(&mut books, want, &offer);
+            let changed: Vec<usize> = changed.into_iter().filter(|at| eligible.binary_search(at).is_ok()).collect();
+            offers.extend(self.offers(&mut books, want, &changed));
+            found.workers.push(offer.worker);
+            victims.extend(offer.victims);
+        }
+        self.put_back(&mut books, &found.workers, &mut victims);
+        self.commit(books, &victims, found)
+    }
+
+    /// Makes room for `nodes` tasks on as many workers of one of the `groups`, or for none.
+    pub fn for_nodes(&mut self, want: &Want, groups: &[Vec<usize>], nodes: usize) -> Found {
+        let trials = groups.iter().filter(|group| group.len() >= nodes).filter_map(|group| {
+            let mut books = self.books.clone();
+            let mut offers = self.offers(&mut books, want, group);
+            let (mut unused, mut workers, mut victims) = (BTreeSet::from_iter(group.clone()), Vec::new(), Vec::new());
+            while workers.len() < nodes {
+                let offer = self.best(&mut books, want, &mut offers)?;
+                if unused.remove(&offer.worker) {
+                    let changed = self.accept(&mut books, want, &offer);
+                    let changed: Vec<usize> = changed.into_iter().filter(|at| unused.contains(at)).collect();
+                    offers.extend(self.offers(&mut books, want, &changed));
+                    workers.push(offer.worker);
+                    victims.extend(offer.victims);
+                }
+            }
+            self.put_back(&mut books, &workers, &mut victims);
+            Some((self.harm(&victims), self.attempts(&victims), books, workers, victims))
+        });
+        match trials.min_by_key(|(harm, attempts, ..)| (*harm, *attempts)) {
+            None => Found::default(),
+            Some((Some(harm), ..)) if harm.ready_ms > self.now_ms => {
+                Found { later_ms: Some(harm.ready_ms), ..Found::default() }
+            }
+            Some((.., books, workers, victims)) => self.commit(books, &victims, Found { workers, ..Found::default() }),
+        }
+    }
+
+    fn commit(&mut self, books: Books<'s>, victims: &[usize], found: Found) -> Found {
+        self.books = books;
+        let keys = victims.iter().map(|at| self.candidates[*at].victim.key).collect();
+        Found { victims: keys, attempts: self.attempts(victims), ..found }
+    }
+
+    fn offers(&self, books: &mut Books<'s>, want: &Want, workers: &[usize]) -> BinaryHeap<Reverse<Offer>> {
+        workers.iter().filter_map(|worker| self.offer(books, want, *worker)).map(Reverse).collect()
+    }
+
+    /// Takes out the best offer. An offer may be stale, since victims elsewhere used up what a guarantee can spare.
+    fn best(&self, books: &mut Books<'s>, want: &Want, offers: &mut BinaryHeap<Reverse<Offer>>) -> Option<Offer> {
+        loop {
+            let Reverse(known) = offers.pop()?;
+            match self.offer(books, want, known.worker) {
+                Some(current) if current <= known => return Some(current),
+                current => offers.extend(current.map(Reverse)),
+            }
+        }
+    }
+
+    /// The cheapest way to make room for one more task on a worker. It leaves the books as they were.
+    fn offer(&self, books: &mut Books<'s>, want: &Want, worker: usize) -> Option<Offer> {
+        books.rooms[worker].claimed.add(&want.shape);
+        let mut victims = Vec::new();
+        for &at in &self.by_worker[worker] {
+            let (room, victim) = (&books.rooms[worker], &self.candidates[at].victim);
+            if room.claimed.fits(&room.total()) {
+                break;
+            }
+            let usable = room.claimed.lacking(&room.total()).any(|resource| victim.shape().amount(resource) > 0)
+                && want.grounds.hold_against(&victim.job.terms.queue, victim.queue)
+                && !victim.is_among(want.ancestors);
+            if usable && self.take(books, at) {
+                victims.push(at);
+            }
+        }
+        let fits = books.rooms[worker].claimed.fits(&books.rooms[worker].total());
+        if fits {
+            self.put_back(books, &[worker], &mut victims);
+        }
+        victims.iter().for_each(|at| self.spare(books, *at));
+        books.rooms[worker].claimed.subtract(&want.shape);
+        fits.then(|| Offer { harm: self.harm(&victims), attempts: self.attempts(&victims), victims, worker })
+    }
+
+    /// Enters a current offer in the books; returns the workers whose room has changed.
+    fn accept(&self, books: &mut Books<'s>, want: &Want, offer: &Offer) -> BTreeSet<usize> {
+        books.rooms[offer.worker].claimed.add(&want.shape);
+        let mut changed = BTreeSet::from([offer.worker]);
+        for at in &offer.victims {
+            assert!(self.take(books, *at), "the offer was made from these books");
+            changed.extend(&self.candidates[*at].workers);
+        }
+        changed
+    }
+
+    /// Spares every victim without which the claims on `workers` still fit, the most valuable first. The others are left
+    /// in that order.
+    fn put_back(&self, books: &mut Books<'s>, workers: &[usize], victims: &mut Vec<usize>) {
+        victims.sort_unstable_by_key(|at| Reverse(*at));
+        victims.retain(|at| {
+            let Candidate { victim, workers: freed, .. } = &self.candidates[*at];
+            let needed = freed.iter().filter(|worker| workers.contains(worker)).any(|worker| {
+                let room = &books.rooms[*worker];
+                !room.claimed.fits(&room.total().less(&victim.shape()))
+            });
+            if !needed {
+                self.spare(books, *at);
+            }
+            needed
+        });
+    }
+
+    /// Evicts a candidate in the books, unless it is taken already or its queue's guarantee forbids it.
+    fn take(&self, books: &mut Books<'s>, at: usize) -> bool {
+        let Candidate { victim, workers, .. } = &self.candidates[at];
+        if books.taken.contains(&at) || !books.staying.remove(victim) {
+            return false;
+        }
+        workers.iter().for_each(|worker| books.rooms[*worker].leaving.add(&victim.shape()));
+        books.taken.insert(at)
+    }
+
+    /// Undoes [`Self::take`].
+    fn spare(&self, books: &mut Books<'s>, at: usize) {
+        let Candidate { victim, workers, .. } = &self.candidates[at];
+        workers.iter().for_each(|worker| books.rooms[*worker].leaving.subtract(&victim.shape()));
+        books.staying.put_back(victim);
+        books.taken.remove(&at);
+    }
+
+    fn harm(&self, victims: &[usize]) -> Option<Harm> {
+        victims.iter().map(|at| self.candidates[*at].harm).max()
+    }
+
+    fn attempts(&self, victims: &[usize]) -> usize {
+        victims.iter().map(|at| self.candidates[*at].workers.len()).sum()
+    }
+}
