@@ -8,6 +8,7 @@ mod declared_pools;
 mod dependencies;
 mod ends;
 mod gangs;
+mod evictions;
 mod grants;
 mod hold;
 mod launches;
@@ -83,6 +84,7 @@ macro_rules! commands {
                     Command::StartMachines(start) if start.job_id != 0 => Feature::Gangs.since(),
                     Command::SetPool(set) if set.auto_idle => Feature::AutoIdle.since(),
                     Command::SetPool(set) if pools::has_newer_fields(set) => Feature::PoolLabels.since(),
+                    _ if queues::has_newer_fields(command) => Feature::Preemption.since(),
                     $(Command::$command(_) => $rules,)*
                 })
             }
@@ -118,6 +120,7 @@ commands! {
     SetHold (request)       since 1: admit_hold,         hold;
     SetJob (request)        since 1: admit_set_job,      set_job;
     RemoveJob (request)     since 6: admit_remove,       remove;
+    RequeueTasks (request)  since 8: admit_requeue,      requeue_tasks;
 
     OpenSession             since 1: admit_session,      open_session;
     ExpireSession           since 1: admit_expiry,       expire_session;
@@ -132,6 +135,7 @@ commands! {
     Reserve                 since 1: admit_always,       reserve;
     GrantGang               since 8: admit_always,       grant_gang;
     ReserveGang             since 8: admit_always,       reserve_gang;
+    Preempt                 since 8: admit_preempt,      preempt;
 
     CreateQueue (request)   since 1: admit_create_queue, create_queue;
     SetQueue (request)      since 1: admit_set_queue,    set_queue;
@@ -290,6 +294,7 @@ impl<'s> Step<'s> {
     fn settle_jobs(&mut self) {
         while let Some(id) = self.touched.pop() {
             self.changed_jobs.insert(id);
+            self.state.note_wait(id);
             let State { rules, time_ms, jobs, indexes, queues, history, wall_ms, .. } = &mut *self.state;
             let job = jobs.get_mut(id).expect("a touched job exists");
             let ended = job.ended();

@@ -4,6 +4,7 @@ mod feasibility;
 mod gangs;
 mod parent;
 mod place;
+mod preemption;
 mod summary;
 mod workers;
 
@@ -46,10 +47,20 @@ impl State {
             reasons.insert(0, reason);
         }
         let (position, ahead) = if waits { self.position(id, job) } else { (None, None) };
-        let summary = match ordinal {
+        let mut no_preemption = None;
+        if let Some(reason) = waits.then(|| self.reason_of_claims(id)).flatten() {
+            reasons.insert(0, reason);
+        } else if waits && !reasons.is_empty() && reasons.iter().all(is_about_workers) {
+            let reason = self.reason_of_preemption(id, job, &self.ask_of(job, ordinal));
+            no_preemption = reason.is_none().then(|| self.why_not_preempting(job)).flatten();
+            reasons.splice(..0, reason);
+        }
+        let mut summary = match ordinal {
             Some(ordinal) => self.task_summary(id, job, ordinal, &reasons),
             None => self.job_summary(id, job, &reasons),
         };
+        summary.extend(no_preemption.map(|why| format!("; {why}")));
+        summary += &preemption::remark_on_evictions(job, ordinal);
         let waits_for_room = |one: &Reason| {
             use WaitReason as R;
             let (cpu, memory, gpu, scratch) =
@@ -74,6 +85,7 @@ impl State {
             job_state: job.state() as i32,
             attempts,
             attempts_index,
+            evicted_for: job.extra.as_deref().map(|extra| extra.evicted_for).filter(|claimant| *claimant != 0),
         })
     }
 
@@ -84,7 +96,12 @@ impl State {
             Some(ordinal) => failed(ordinal).then_some(ordinal),
             None => {
                 let ended = job.tasks.next(0, TaskPhase::Failed).map(|(ordinal, _)| ordinal);
-                let again = || job.records.iter().find(|(_, one)| one.failures > 0).map(|(ordinal, _)| *ordinal);
+                let again = || {
+                    job.records
+                        .iter()
+                        .find(|(_, one)| one.failures > 0 || one.evictions > 0)
+                        .map(|(ordinal, _)| *ordinal)
+                };
                 ended.or_else(again).filter(|ordinal| failed(*ordinal))
             }
         }
@@ -225,6 +242,11 @@ impl State {
             None => self.indexes.timers.iter().find(|(_, of, _)| *of == id).map(|(until_ms, ..)| *until_ms),
         }
     }
+}
+
+/// Whether a reason describes workers, or other work that comes first, rather than a limit that holds the job back.
+fn is_about_workers(one: &Reason) -> bool {
+    one.workers > 0 || matches!(one.reason(), WaitReason::FairShare | WaitReason::Parent)
 }
 
 /// A reason for people and programs.

@@ -26,6 +26,7 @@ mod outcome;
 mod owners;
 mod plan;
 mod pools;
+mod preemption;
 mod queue;
 mod quotas;
 mod rejection;

@@ -81,7 +81,11 @@ impl Eviction {
 
     /// The detail of the attempt's end.
     pub fn describe(&self) -> String {
-        if self.is_requeue() { format!("requeued by `{}`", self.by) } else { format!("evicted for queue `{}`", self.by) }
+        if self.is_requeue() {
+            format!("requeued by `{}`", self.by)
+        } else {
+            format!("evicted for queue `{}`", self.by)
+        }
     }
 }
 
@@ -238,7 +242,9 @@ impl From<&Claim> for state_sessions::Claim {
 }
 
 impl From<&state_sessions::Claim> for Claim {
-    fn from(&state_sessions::Claim { job_id, resources, alternative, grown, until_ms }: &state_sessions::Claim) -> Self {
+    fn from(
+        &state_sessions::Claim { job_id, resources, alternative, grown, until_ms }: &state_sessions::Claim,
+    ) -> Self {
         Self { job: job_id, shape: Shape::from(&resources.unwrap_or_default()), alternative, grown, until_ms }
     }
 }

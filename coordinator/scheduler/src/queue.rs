@@ -5,7 +5,13 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use proto::v1::{Placement, QueueGuarantee, QueueLimits, QueueSettings};
 
-use crate::{job::Runs, quotas::Quotas, shape::Shape, usage::Usage};
+use crate::{
+    job::Runs,
+    preemption::{Losses, Policy},
+    quotas::Quotas,
+    shape::Shape,
+    usage::Usage,
+};
 
 /// The queue of jobs that name none. It is there from the beginning and stays.
 pub(crate) const DEFAULT: &str = "default";
@@ -20,11 +26,15 @@ pub(crate) struct Queue {
     pub quotas: Quotas,
     pub guarantee: QueueGuarantee,
     pub placement: Placement,
+    pub policy: Policy,
+    pub losses: Losses,
     pub usage: Usage,
     /// Recent run times of the queue's tasks.
     pub recent: Runs,
     /// The reservation for the queue's first job that fitted nowhere.
     pub reservation: Option<Reservation>,
+    /// Derived: whether its tier or its guarantee lets it evict tasks of some other queue.
+    pub may_evict: bool,
     /// Derived: the queue's current load.
     pub load: Load,
     /// Derived: the load of each owner who has any.
@@ -60,6 +70,12 @@ impl Load {
         }
     }
 
+    /// This load with `count` more running tasks of a shape.
+    pub fn with(mut self, shape: &Shape, count: u32) -> Self {
+        (0..count).for_each(|_| self.lease(shape, false));
+        self
+    }
+
     /// Counts the end of a lease.
     pub fn end(&mut self, shape: &Shape, ahead: bool) {
         self.running -= 1;
@@ -77,6 +93,7 @@ impl Load {
         left(limits.max_running, self.running, 1)
             .min(left(limits.max_cpu_milli, self.used.cpu_milli, shape.cpu_milli))
             .min(left(limits.max_memory_mib, self.used.memory_mib, shape.memory_mib))
+            .min(left(limits.max_gpus, self.used.gpus.into(), shape.gpus.into()))
     }
 }
 
@@ -95,9 +112,12 @@ impl Queue {
             quotas: Quotas::default(),
             guarantee: QueueGuarantee::default(),
             placement: Placement::Spread,
+            policy: Policy::default(),
+            losses: Losses::default(),
             usage: Usage::default(),
             recent: Runs::default(),
             reservation: None,
+            may_evict: false,
             load: Load::default(),
             owners: OrdMap::new(),
         }
@@ -112,10 +132,13 @@ impl Queue {
         take(&mut self.limits.max_cpu_milli, settings.max_cpu_milli);
         take(&mut self.limits.max_memory_mib, settings.max_memory_mib);
         take(&mut self.limits.max_queued, settings.max_queued);
+        take(&mut self.limits.max_gpus, settings.max_gpus);
         take(&mut self.guarantee.running, settings.guaranteed_running);
         take(&mut self.guarantee.cpu_milli, settings.guaranteed_cpu_milli);
         take(&mut self.guarantee.memory_mib, settings.guaranteed_memory_mib);
+        take(&mut self.guarantee.gpus, settings.guaranteed_gpus);
         take(&mut self.placement, settings.placement.and_then(|placement| Placement::try_from(placement).ok()));
+        self.policy.set(settings);
     }
 
     /// Counts how many more tasks of this shape the queue's limits allow at the given load.
@@ -143,6 +166,7 @@ impl Queue {
         load.running < self.guarantee.running
             || load.used.cpu_milli < self.guarantee.cpu_milli
             || load.used.memory_mib < self.guarantee.memory_mib
+            || u64::from(load.used.gpus) < self.guarantee.gpus
     }
 
     /// Brings the usage up to date. Must be called before any change of `load.used`.

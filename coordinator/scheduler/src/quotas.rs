@@ -27,6 +27,7 @@ impl Quota {
         take(&mut self.limits.max_cpu_milli, settings.max_cpu_milli);
         take(&mut self.limits.max_memory_mib, settings.max_memory_mib);
         take(&mut self.limits.max_queued, settings.max_queued);
+        take(&mut self.limits.max_gpus, settings.max_gpus);
         take(&mut self.max_submits, settings.max_submits);
     }
 }
@@ -56,13 +57,15 @@ impl Quotas {
 
     /// Describes the limit of an owner's quota that blocks a task of this shape at the given load.
     pub fn why_full(&self, owner: &str, load: &Load, shape: &Shape) -> String {
-        let QueueLimits { max_running, max_cpu_milli, max_memory_mib, .. } = self.of(owner).limits;
+        let QueueLimits { max_running, max_cpu_milli, max_memory_mib, max_gpus, .. } = self.of(owner).limits;
         let alone = |limits: QueueLimits| load.room(&limits, shape) == 0;
         if alone(QueueLimits { max_running, ..QueueLimits::default() }) {
             format!("{} tasks run, {max_running} may at once", load.running)
         } else if alone(QueueLimits { max_cpu_milli, ..QueueLimits::default() }) {
             let cpus = |milli: u64| Resource::Cpu.amount(milli);
             format!("they use {} cpus of {}", cpus(load.used.cpu_milli), cpus(max_cpu_milli))
+        } else if alone(QueueLimits { max_gpus, ..QueueLimits::default() }) {
+            format!("they use {} gpus of {max_gpus}", load.used.gpus)
         } else {
             let memory = |mib: u64| Resource::Memory.amount(mib);
             format!("they use {} of memory of {}", memory(load.used.memory_mib), memory(max_memory_mib))

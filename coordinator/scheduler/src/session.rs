@@ -10,7 +10,7 @@ use bytes::Bytes;
 use imbl::OrdSet;
 use proto::{internal::OpenSession, v1::Machine};
 
-use crate::shape::Shape;
+use crate::{preemption::Claim, shape::Shape};
 
 #[derive(Debug, Clone)]
 pub(crate) struct Session {
@@ -30,6 +30,8 @@ pub(crate) struct Session {
     /// The worker returned a lease unstarted, so it gets no grants ahead until one of its attempts ends.
     pub sated: bool,
     pub health: Health,
+    /// The room that belongs to jobs for which tasks were evicted, oldest claim first.
+    pub claims: Vec<Claim>,
     /// Derived from the jobs' records.
     pub holds: Holds,
 }

@@ -64,7 +64,7 @@ impl Step<'_> {
             let (attempt, memory_mib) = (record.attempt, record.memory_mib);
             match &mut record.phase {
                 Phase::Leased(lease) => {
-                    if lease.kill.is_none() {
+                    if !lease.is_stopped_for_good() {
                         lease.kill = Some(Kill { index: *index, cause });
                         let key = AttemptKey { job_id: id, ordinal: *ordinal, attempt };
                         self.events.push(Event::KillAsked { session: lease.session, key, cause });

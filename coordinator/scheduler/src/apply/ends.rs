@@ -47,6 +47,8 @@ fn budget_of(rules: &[Rule], cause: Cause, exit_code: i32) -> Budget {
         Cause::WorkerLost | Cause::SpotReclaimed | Cause::StageIn | Cause::StageOut | Cause::Gang => {
             Budget::Infrastructure
         }
+        // An eviction that the grid asked for uses no budget. This one is only the worker's word.
+        Cause::Preempted => Budget::Infrastructure,
         Cause::CommandNotFound
         | Cause::CommandNotExecutable
         | Cause::Infeasible
@@ -133,7 +135,8 @@ impl Step<'_> {
     }
 
     /// Decides what the end of an attempt means for its task.
-    pub(super) fn conclude(&mut self, ending: Ending) -> End {
+    pub(super) fn conclude(&mut self, mut ending: Ending) -> End {
+        self.settle_eviction(&mut ending);
         let Ending { key, mut fact, killed, retryable, manifest } = ending;
         let State { jobs, sessions, queues, indexes, index, time_ms, .. } = &mut *self.state;
         let job = jobs.get_mut(key.job_id).expect("an attempt is of a job");
@@ -145,6 +148,8 @@ impl Step<'_> {
             End::Cancelled
         } else if succeeded {
             if manifest.is_some() { End::Publishing } else { End::Succeeded }
+        } else if killed == Some(Cause::Preempted) {
+            End::Retried { not_before_ms: *time_ms }
         } else if job.terms.at_most_once || !retryable || killed.is_some() {
             End::Failed
         } else if job.terms.requeues(cause, exit_code) {

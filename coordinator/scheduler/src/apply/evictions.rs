@@ -154,7 +154,10 @@ impl<'s> Review<'s> {
             victims.push((key.job_id, victim.leases().map(|(ordinal, _)| ordinal).collect()));
         }
         for id in &asked.sessions {
-            state.sessions.get(id).filter(|session| session.accepts() && job.terms.ask.unmet(&session.about).is_none())?;
+            state
+                .sessions
+                .get(id)
+                .filter(|session| session.accepts() && job.terms.ask.unmet(&session.about).is_none())?;
             let (room, claimed) = self.room(&mut rooms, *id)?;
             claimed.add(&shape);
             if !claimed.fits(room) {
@@ -213,7 +216,8 @@ impl Step<'_> {
             return Outcome::Count(0);
         }
         let mut review = Review::new(self.state);
-        let approved: Vec<_> = preempt.claims.iter().filter_map(|asked| Some((asked, review.approve(asked)?))).collect();
+        let approved: Vec<_> =
+            preempt.claims.iter().filter_map(|asked| Some((asked, review.approve(asked)?))).collect();
         let mut count = 0;
         for (asked, Approved { shape, victims }) in approved {
             for (victim, ordinals) in victims {
@@ -221,7 +225,8 @@ impl Step<'_> {
             }
             for id in &asked.sessions {
                 let until_ms = self.state.leaving(&self.state.sessions[id]).1;
-                let claim = Claim { job: asked.job_id, shape, alternative: asked.alternative, grown: asked.grown, until_ms };
+                let claim =
+                    Claim { job: asked.job_id, shape, alternative: asked.alternative, grown: asked.grown, until_ms };
                 self.state.sessions.get_mut(id).expect("it was looked up").claims.push(claim);
                 count += 1;
             }

@@ -30,6 +30,7 @@ fn speaks_against_the_worker(cause: Cause) -> bool {
         | Cause::TimeLimit
         | Cause::QueueTimeLimit
         | Cause::SpotReclaimed
+        | Cause::Preempted
         | Cause::WorkerLost
         | Cause::Infeasible
         | Cause::Cancelled

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use proto::{
-    internal::{CreateQueue, DeleteQueue, SetFairShare, SetLicense, SetQueue, SetQuota},
+    internal::{CreateQueue, DeleteQueue, SetFairShare, SetLicense, SetQueue, SetQuota, command::Command},
     v1::{Placement, QueueSettings},
 };
 
 use super::Step;
 use crate::{
     Code, Outcome, Rejection, State, limits,
+    preemption::{self, admit_policy},
     queue::{DEFAULT, Queue},
     usage::Usage,
 };
@@ -104,6 +105,17 @@ impl State {
     }
 }
 
+/// Whether a command for a queue has a field that came with [`crate::Feature::Preemption`].
+pub(super) fn has_newer_fields(command: &Command) -> bool {
+    match command {
+        Command::CreateQueue(CreateQueue { settings, .. }) | Command::SetQueue(SetQueue { settings, .. }) => {
+            settings.as_ref().is_some_and(preemption::has_newer_fields)
+        }
+        Command::SetQuota(set) => set.settings.is_some_and(|settings| settings.max_gpus.is_some()),
+        _ => false,
+    }
+}
+
 pub(super) fn admit_name(name: &str) -> Result<(), Rejection> {
     let letter = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
     let good = (1..=limits::QUEUE_NAME_BYTES).contains(&name.len())
@@ -124,7 +136,7 @@ fn admit_settings(settings: &QueueSettings) -> Result<(), Rejection> {
     if settings.placement.is_some_and(unknown) {
         return Err(Rejection::invalid("placement", "the placement is neither spread nor pack"));
     }
-    Ok(())
+    admit_policy(settings)
 }
 
 impl Step<'_> {
@@ -133,19 +145,34 @@ impl Step<'_> {
         queue.usage.at_ms = self.state.time_ms;
         queue.set(&create.settings.unwrap_or_default());
         self.state.queues.insert(create.name.as_str().into(), queue);
+        self.queues_changed();
         Outcome::Queue(create.name.clone())
     }
 
     pub fn set_queue(&mut self, set: &SetQueue) -> Outcome {
         let queue = self.state.queues.get_mut(set.name.as_str()).expect("it was looked up");
         queue.set(&set.settings.unwrap_or_default());
+        self.queues_changed();
         Outcome::Queue(set.name.clone())
     }
 
     pub fn delete_queue(&mut self, delete: &DeleteQueue) -> Outcome {
         self.state.queues.remove(delete.name.as_str());
         self.state.indexes.by_owner.remove(delete.name.as_str());
+        self.queues_changed();
         Outcome::Queue(delete.name.clone())
+    }
+
+    /// Drops all claims once no queue may evict, since the planner then no longer looks at them.
+    fn queues_changed(&mut self) {
+        self.state.note_evicting_queues();
+        if self.state.preempts() {
+            return;
+        }
+        let claimed = self.state.sessions.iter().filter(|(_, session)| !session.claims.is_empty());
+        for id in claimed.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.state.sessions.get_mut(&id).expect("it was listed").claims.clear();
+        }
     }
 
     pub fn set_quota(&mut self, set: &SetQuota) -> Outcome {

@@ -173,6 +173,7 @@ impl Step<'_> {
             applied_sequence: 0,
             sated: false,
             health: Health::default(),
+            claims: Vec::new(),
             holds: Holds::default(),
         };
         self.state.sessions.insert(id, session);

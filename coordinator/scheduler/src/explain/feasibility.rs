@@ -9,7 +9,9 @@ use super::Pool;
 use crate::{
     State,
     job::Asked,
+    plan::Claimant,
     pools::TYPE_LABEL,
+    queue::DEFAULT,
     requirements::Requirements,
     shape::{Resource, Shape},
 };
@@ -57,7 +59,7 @@ impl State {
         let (mut workers_that_fit, mut workers_free_now, mut startable) = (0, 0, 0u64);
         let willing = |session: &&crate::session::Session| session.accepts() && ask.unmet(&session.about).is_none();
         for session in self.sessions.values().filter(willing) {
-            let free = session.free();
+            let free = session.room_for(0);
             workers_that_fit += u32::from(ask.shapes.iter().any(|shape| shape.fits(&session.about.capacity)));
             workers_free_now += u32::from(ask.shapes.iter().any(|shape| shape.fits(&free)));
             startable = startable.saturating_add(ask.shapes.iter().map(|shape| shape.times(&free)).max().unwrap_or(0));
@@ -66,13 +68,18 @@ impl State {
         // The job would be last among its priority. If no worker could hold it, the queue's pace predicts nothing.
         let waits = tasks_startable_now == 0 && workers_that_fit > 0;
         let turn = (-job.priority, u64::MAX);
+        let queue = if job.queue.is_empty() { DEFAULT } else { &job.queue };
+        let claimant = Claimant { id: 0, queue, ask: &ask, nodes: job.nodes, spec: &job.spec };
+        let unplaced = most.min(self.licenses.room(&ask.licenses)) - tasks_startable_now;
+        let (victims, protection) = self.plan_evictions(&claimant, unplaced);
         JobPlan {
             task_count,
             workers_that_fit,
             workers_free_now,
             workers: self.sessions.len() as u32,
             tasks_startable_now,
-            reasons: self.reasons_of_workers(0, &ask, pools),
+            reasons: protection.into_iter().chain(self.reasons_of_workers(0, &ask, pools)).collect(),
+            victims,
             infeasible: feasible(&ask.shapes, pools).err().unwrap_or_default(),
             estimated_start_time: if waits { self.start_of_turn(&job.queue, turn) } else { None },
             task_hour_cost_nanos: self.task_hour_cost_nanos(&ask),

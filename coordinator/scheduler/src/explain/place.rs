@@ -57,6 +57,14 @@ impl State {
                 })
         };
         let other = self.indexes.ready.keys().find(served)?;
+        let (ours, theirs) = (&self.queues[name], &self.queues[&other.queue]);
+        let (tier, other_tier) = (ours.policy.tier, theirs.policy.tier);
+        let is_short = theirs.is_short(&theirs.load) && !ours.is_short(&ours.load);
+        if tier != other_tier {
+            let why = if is_short { "is below its guarantee".to_owned() } else { format!("has tier {other_tier}") };
+            let detail = format!("queue `{}` {why}, and comes before queue `{name}` (tier {tier})", other.queue);
+            return Some(reason(WaitReason::FairShare, 0, detail, ""));
+        }
         let of = |queue: &str| self.queue(queue).unwrap_or_default();
         let (this, that) = (of(name), of(&other.queue));
         let detail = format!(

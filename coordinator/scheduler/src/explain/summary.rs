@@ -119,6 +119,7 @@ pub(crate) fn describe_end(cause: Cause, exit_code: Option<i32>, signal: i32, de
         | Cause::TimeLimit
         | Cause::QueueTimeLimit
         | Cause::SpotReclaimed
+        | Cause::Preempted
         | Cause::WorkerLost
         | Cause::StageIn
         | Cause::StageOut

@@ -33,6 +33,8 @@ enum Obstacle {
     Upgrading,
     /// The worker's free capacity is reserved for the job with this id.
     Kept(u64),
+    /// The worker's free capacity belongs to the job with this id, for which tasks were evicted.
+    Claimed(u64),
     Lacking(Vec<Resource>),
 }
 
@@ -66,6 +68,9 @@ impl State {
         let free = session.free();
         if !ask.shapes.iter().any(|shape| shape.fits(&free)) {
             return Obstacle::Lacking(ask.shape().lacking(&free).collect());
+        }
+        if !ask.shapes.iter().any(|shape| shape.fits(&session.room_for(id))) {
+            return Obstacle::Claimed(session.claims[0].job);
         }
         match kept {
             Some(kept) if self.is_kept_from(id, kept) && !self.fits_beside(kept, &free, ask) => {
@@ -103,6 +108,7 @@ impl State {
         let mut lacking: BTreeMap<Resource, (u32, u64)> = BTreeMap::new();
         let mut constraints: BTreeMap<String, u32> = BTreeMap::new();
         let mut kept: BTreeMap<u64, u32> = BTreeMap::new();
+        let mut claimed: (u32, u64) = Default::default();
         let (mut draining, mut cordoned, mut quarantined, mut silent) = (0, 0, 0, 0);
         let (mut of_others, mut too_old, mut upgrading) = (0, 0, 0);
         let mut full: (u32, String) = Default::default();
@@ -119,6 +125,7 @@ impl State {
                 Obstacle::OldWorker => too_old += 1,
                 Obstacle::Upgrading => upgrading += 1,
                 Obstacle::Kept(job) => *kept.entry(job).or_default() += 1,
+                Obstacle::Claimed(job) => claimed = (claimed.0 + 1, job),
                 Obstacle::Lacking(resources) => {
                     for resource in resources {
                         let (workers, most) = lacking.entry(resource).or_default();
@@ -170,6 +177,11 @@ impl State {
             let detail = format!("{}: reserved for job {job}, which is ahead of it", of(workers));
             let advice = "set a `--time` limit, so that it can be backfilled before that job starts";
             reasons.push(reason(WaitReason::Priority, workers, detail, advice));
+        }
+        if claimed.0 > 0 {
+            let detail =
+                format!("{}: tasks were evicted there for other jobs, such as job {}", of(claimed.0), claimed.1);
+            reasons.push(reason(WaitReason::Priority, claimed.0, detail, ""));
         }
         if draining > 0 {
             let detail = format!("{}: drained, they get no further tasks", of(draining));

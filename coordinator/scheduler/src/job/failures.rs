@@ -28,6 +28,7 @@ pub(crate) struct Group {
 pub(crate) fn grid_is_to_blame(cause: Cause) -> bool {
     match cause {
         Cause::SpotReclaimed
+        | Cause::Preempted
         | Cause::WorkerLost
         | Cause::StageIn
         | Cause::StageOut
@@ -56,6 +57,7 @@ fn shell_code(cause: Cause, exit_code: i32, signal: i32) -> i32 {
         Cause::CommandNotExecutable => 126,
         Cause::CommandNotFound => 127,
         Cause::SpotReclaimed
+        | Cause::Preempted
         | Cause::WorkerLost
         | Cause::StageIn
         | Cause::StageOut

@@ -12,14 +12,7 @@ use proto::internal::{Preempt, preempt};
 
 use self::search::{Found, Search, Want};
 use super::{Planner, lanes::Head, worker::Worker};
-use crate::{
-    State,
-    job::Job,
-    limits,
-    preemption::Grounds,
-    requirements::Requirements,
-    shape::Shape,
-};
+use crate::{State, job::Job, limits, preemption::Grounds, requirements::Requirements, shape::Shape};
 
 /// After a search, plans search no more for one millisecond for each so many leases. This bounds the cost of claimants
 /// that wait on a large grid.
@@ -108,7 +101,9 @@ impl State {
         let Some(since_ms) = job.waiting_since_ms() else { return (0, None) };
         match self.queues[&job.terms.queue].policy.after_ms {
             Some(after_ms) => (since_ms + after_ms, None),
-            None => self.pool_that_grows_for(job).map_or((0, None), |(pool, boot_ms)| (since_ms + 2 * boot_ms, Some(pool))),
+            None => {
+                self.pool_that_grows_for(job).map_or((0, None), |(pool, boot_ms)| (since_ms + 2 * boot_ms, Some(pool)))
+            }
         }
     }
 }
@@ -177,7 +172,8 @@ impl<'s> Planner<'s> {
         let mut left = most.min(limits::CLAIMS_OF_A_QUEUE.saturating_sub(claims) as u64) as u32;
         let (mut load, mut all) = (self.loads[claimant.queue].0, Vec::new());
         while left >= claimant.nodes.max(1) && !self.fills_an_entry() {
-            let guaranteed = (1..=left).take_while(|count| queue.is_guaranteed(&load.with(shape, *count), shape)).last();
+            let guaranteed =
+                (1..=left).take_while(|count| queue.is_guaranteed(&load.with(shape, *count), shape)).last();
             let count = if claimant.nodes > 1 { claimant.nodes } else { guaranteed.unwrap_or(left) };
             let grounds = Grounds::new(claimant.queue, queue, &load.with(shape, count), shape);
             if !state.queues.iter().any(|(name, other)| other.load.running > 0 && grounds.hold_against(name, other)) {

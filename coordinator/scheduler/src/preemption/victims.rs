@@ -55,7 +55,8 @@ pub(crate) struct Staying<'s>(BTreeMap<&'s str, Load>);
 impl<'s> Staying<'s> {
     /// Looks at every lease if a preemptible queue has a guarantee, and otherwise at none.
     pub fn of(state: &'s State) -> Self {
-        let guarded = state.queues.iter().filter(|(_, one)| one.policy.preemptible && one.guarantee != Default::default());
+        let guarded =
+            state.queues.iter().filter(|(_, one)| one.policy.preemptible && one.guarantee != Default::default());
         let mut loads: BTreeMap<&str, Load> = guarded.map(|(name, queue)| (&**name, queue.load)).collect();
         if loads.is_empty() {
             return Self(loads);
@@ -121,7 +122,8 @@ impl State {
     pub(crate) fn leaving(&self, session: &Session) -> (Shape, u64) {
         let (mut room, mut overdue_ms) = (Shape::default(), 0);
         for (job, record, lease) in self.leases_on(session) {
-            let eviction = record.eviction.as_deref().filter(|one| !one.is_requeue() && one.overdue_ms() > self.time_ms);
+            let eviction =
+                record.eviction.as_deref().filter(|one| !one.is_requeue() && one.overdue_ms() > self.time_ms);
             if let Some(eviction) = eviction.filter(|_| !lease.ahead) {
                 room.add(&lease.shape(job.terms.shape()));
                 overdue_ms = overdue_ms.max(eviction.overdue_ms());
@@ -130,7 +132,10 @@ impl State {
         (room, overdue_ms)
     }
 
-    pub(crate) fn leases_on<'s>(&'s self, session: &'s Session) -> impl Iterator<Item = (&'s Job, &'s Record, &'s Lease)> {
+    pub(crate) fn leases_on<'s>(
+        &'s self,
+        session: &'s Session,
+    ) -> impl Iterator<Item = (&'s Job, &'s Record, &'s Lease)> {
         session.holds.leases.iter().filter_map(|(id, ordinal)| {
             let job = self.jobs.get(*id)?;
             let record = job.records.get(ordinal)?;

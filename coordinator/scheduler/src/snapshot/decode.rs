@@ -25,6 +25,7 @@ use crate::{
     licenses::{License, Licenses},
     owners::{Holdings, ONE_STREAM},
     pools,
+    preemption::Losses,
     queue::{Load, Queue, Reservation},
     quotas::Quotas,
     requests::{Answer, Note, Stored},
@@ -145,6 +146,7 @@ impl Reader {
                     max_cpu_milli: queue.max_cpu_milli,
                     max_memory_mib: queue.max_memory_mib,
                     max_queued: queue.max_queued,
+                    max_gpus: queue.max_gpus,
                 };
                 let read = Queue {
                     weight: queue.weight,
@@ -153,6 +155,9 @@ impl Reader {
                     draining: queue.draining,
                     guarantee: queue.guarantee.unwrap_or_default(),
                     placement: queue.placement(),
+                    policy: queue.preemption.map(Into::into).unwrap_or_default(),
+                    losses: Losses { evictions: queue.evictions, cpu_ms: queue.lost_cpu_ms },
+                    may_evict: false,
                     usage: usage_of(&queue.usage.unwrap_or_default()),
                     recent: Runs { ends: queue.ends, run_ms: queue.run_ms },
                     reservation: queue
@@ -165,6 +170,7 @@ impl Reader {
                 (Arc::from(queue.name), read)
             })
             .collect();
+        state.note_evicting_queues();
         let by_owner = state.queues.iter().filter(|(_, queue)| !queue.quotas.is_empty());
         state.indexes.by_owner = by_owner.map(|(name, _)| name.clone()).collect();
         state.pools = header.pools.into_iter().map(pools::read).collect();
@@ -221,6 +227,7 @@ impl Reader {
                     quarantined: session.quarantined.as_deref().map(Into::into),
                     evidence: session.evidence.as_ref().map(Evidence::decode).unwrap_or_default(),
                 },
+                claims: session.claims.iter().map(Into::into).collect(),
                 holds: Holds::default(),
             };
             if read.health.evidence.review_ms > 0 {

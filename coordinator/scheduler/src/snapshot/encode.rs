@@ -69,6 +69,10 @@ impl State {
                 .as_ref()
                 .map(|kept| state_header::Reservation { job_id: kept.job, sessions: kept.sessions.to_vec() }),
             quotas: queue.quotas.view(),
+            max_gpus: queue.limits.max_gpus,
+            preemption: (queue.policy != Default::default()).then(|| queue.policy.into()),
+            evictions: queue.losses.evictions,
+            lost_cpu_ms: queue.losses.cpu_ms,
         });
         let license = |(name, license): (&Arc<str>, &License)| state_header::License {
             name: name.to_string(),
@@ -122,6 +126,7 @@ impl State {
                 rival: session.rival.as_deref().map(str::to_owned),
                 failed_row: row_of(&session.health.failed_row),
                 evidence: session.health.evidence.encode(),
+                claims: session.claims.iter().map(Into::into).collect(),
             })
             .collect();
         let workers = pages(workers, RECORDS_IN_A_PIECE).map(|workers| StateSessions { workers, sessions: Vec::new() });
@@ -327,6 +332,10 @@ fn extra_of(extra: &Extra) -> state_jobs::Extra {
         gang: extra.gang.as_deref().map(Gang::encode),
         overwritten_outputs: extra.overwritten_outputs,
         overwriting_ordinals: extra.overwriting.map_or_else(Vec::new, Vec::from),
+        evictions: extra.losses.evictions,
+        lost_cpu_ms: extra.losses.cpu_ms,
+        evicted_for: extra.evicted_for,
+        waiting_since_ms: extra.waiting_since_ms,
     }
 }
 
@@ -407,6 +416,8 @@ fn record_of(ordinal: u32, record: &Record) -> state_tasks::Record {
         lost: u32::from(record.lost),
         requeues: u32::from(record.requeues),
         memory_mib: record.memory_mib,
+        evictions: u32::from(record.evictions),
+        eviction: record.eviction.as_deref().map(Into::into),
         phase,
     }
 }

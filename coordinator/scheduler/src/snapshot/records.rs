@@ -16,6 +16,7 @@ use crate::{
         Array, Asked, AttemptRecords, Chunk, Counts, Edge, Extra, Failures, Gang, Group, Indexed, Job, JobSettings,
         Kill, Lease, NodeEnd, Phase, Publication, Published, Record, Runs, TaskPhase, Tasks, Text,
     },
+    preemption::Losses,
     shape::Shape,
 };
 
@@ -105,6 +106,9 @@ fn read_extra(extra: state_jobs::Extra) -> Result<Extra, Malformed> {
         reused_job_id: extra.reused_job_id,
         overwritten_outputs: extra.overwritten_outputs,
         overwriting: extra.overwriting_ordinals.try_into().ok(),
+        losses: Losses { evictions: extra.evictions, cpu_ms: extra.lost_cpu_ms },
+        evicted_for: extra.evicted_for,
+        waiting_since_ms: extra.waiting_since_ms,
     })
 }
 
@@ -163,6 +167,8 @@ pub(super) fn read_record(record: state_tasks::Record) -> Result<Record, Malform
         lost: small(record.lost)?,
         requeues: small(record.requeues)?,
         memory_mib: record.memory_mib,
+        evictions: small(record.evictions)?,
+        eviction: record.eviction.map(|eviction| Box::new(eviction.into())),
         phase,
     })
 }

@@ -32,6 +32,10 @@ pub struct Backlog {
     pub unsent_ends: u64,
     /// Ends that found the outbox full, ever.
     pub dropped_ends: u64,
+    /// Attempts that were evicted, in the queues that exist.
+    pub evictions: u64,
+    /// The CPU time that they lost.
+    pub lost_cpu_ms: u64,
 }
 
 impl State {
@@ -62,6 +66,7 @@ impl State {
             running: load.running,
             cpu_milli: load.used.cpu_milli,
             memory_mib: load.used.memory_mib,
+            gpus: load.used.gpus.into(),
         })
     }
 
@@ -90,6 +95,8 @@ impl State {
             unpublished_outputs: self.indexes.owners.all.unpublished,
             unsent_ends: self.outbox.waiting(),
             dropped_ends: self.outbox.dropped(),
+            evictions: self.queues.values().map(|queue| queue.losses.evictions).sum(),
+            lost_cpu_ms: self.queues.values().map(|queue| queue.losses.cpu_ms).fold(0, u64::saturating_add),
         }
     }
 
@@ -277,6 +284,9 @@ fn queue_view(name: &str, queue: &Queue, state: &State, capacity: &Shape) -> v1:
         share: Resource::ALL.into_iter().map(share).fold(0.0, f64::max),
         quotas: queue.quotas.view(),
         uses: Vec::new(),
+        preemption: Some(queue.policy.into()),
+        evictions: queue.losses.evictions,
+        lost_cpu_seconds: queue.losses.cpu_seconds(),
     }
 }
 

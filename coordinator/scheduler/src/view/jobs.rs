@@ -218,6 +218,8 @@ fn view_of(id: u64, job: &Job) -> v1::Job {
         publishing: u64::from(counts.publishing),
         nodes: terms.nodes(),
         failed_node: job.failed_node(),
+        evictions: job.losses().evictions,
+        lost_cpu_seconds: job.losses().cpu_seconds(),
         parent: None,
     }
 }

@@ -20,7 +20,9 @@ impl<'s> Planner<'s> {
             return;
         }
         let mut by_job: BTreeMap<u64, Vec<Held>> = BTreeMap::new();
-        for (session, claim) in self.state.sessions.iter().flat_map(|(id, one)| one.claims.iter().map(|claim| (*id, *claim))) {
+        for (session, claim) in
+            self.state.sessions.iter().flat_map(|(id, one)| one.claims.iter().map(|claim| (*id, *claim)))
+        {
             by_job.entry(claim.job).or_default().push((session, claim));
         }
         let mut waiting = Vec::new();
@@ -80,7 +82,10 @@ impl<'s> Planner<'s> {
 
     fn grant_claim(&mut self, head: &Head<'s>, workers: &[usize], claim: &Claim) {
         self.preempting.placed.extend(claim.grown.map(|ordinal| (claim.job, ordinal)));
-        let &[at] = workers else { return self.start_gang(head, workers) };
+        if self.job(claim.job).terms.nodes() > 0 {
+            return self.start_gang(head, workers);
+        }
+        let at = workers[0];
         let worker = &mut self.workers[at];
         worker.free.subtract(&claim.shape);
         worker.leases += 1;
