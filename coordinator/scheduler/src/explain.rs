@@ -57,7 +57,7 @@ impl State {
         }
         let mut summary = match ordinal {
             Some(ordinal) => self.task_summary(id, job, ordinal, &reasons),
-            None => self.job_summary(id, job, &reasons),
+            None => self.gang_summary(id, job).unwrap_or_else(|| self.job_summary(id, job, &reasons)),
         };
         summary.extend(no_preemption.map(|why| format!("; {why}")));
         summary += &preemption::remark_on_evictions(job, ordinal);
@@ -96,13 +96,9 @@ impl State {
             Some(ordinal) => failed(ordinal).then_some(ordinal),
             None => {
                 let ended = job.tasks.next(0, TaskPhase::Failed).map(|(ordinal, _)| ordinal);
-                let again = || {
-                    job.records
-                        .iter()
-                        .find(|(_, one)| one.failures > 0 || one.evictions > 0)
-                        .map(|(ordinal, _)| *ordinal)
-                };
-                ended.or_else(again).filter(|ordinal| failed(*ordinal))
+                let was_retried = |one: &Record| one.failures > 0 || one.evictions > 0;
+                let again = || job.records.iter().find(|(_, one)| was_retried(one)).map(|(ordinal, _)| *ordinal);
+                job.failed_node().or(ended).or_else(again).filter(|ordinal| failed(*ordinal))
             }
         }
     }
@@ -140,6 +136,7 @@ impl State {
             }
         }
         reasons.extend(self.reason_of_quota(job, &ask));
+        reasons.extend(self.reason_of_node_limits(job));
         for (name, count) in &ask.licenses {
             let free = self.licenses.free(name);
             if free < u64::from(*count) {
@@ -160,7 +157,7 @@ impl State {
             let advice = "it starts when more of them are published; check their workers' logs for the cause";
             reasons.push(reason(WaitReason::NoCapacity, 0, detail, advice));
         }
-        reasons.extend(self.reasons_of_workers(id, &ask, pools));
+        reasons.extend(self.reasons_of_placement(id, &ask, pools));
         let may_start = !job.held && job.released && !reasons.iter().any(|one| one.reason() == WaitReason::QueuePaused);
         if may_start {
             reasons.extend(self.reason_of_share(job));
@@ -246,7 +243,7 @@ impl State {
 
 /// Whether a reason describes workers, or other work that comes first, rather than a limit that holds the job back.
 fn is_about_workers(one: &Reason) -> bool {
-    one.workers > 0 || matches!(one.reason(), WaitReason::FairShare | WaitReason::Parent)
+    one.workers > 0 || matches!(one.reason(), WaitReason::FairShare | WaitReason::Parent | WaitReason::Gang)
 }
 
 /// A reason for people and programs.

@@ -38,6 +38,7 @@ pub(crate) use self::{
     tasks::{CHUNK, Chunk, TaskPhase, Tasks},
     text::Text,
 };
+use crate::preemption::Losses;
 
 /// A plain job is an array with the index 0 alone.
 static PLAIN: [IndexRange; 1] = [IndexRange { first: 0, last: 0, step: 1 }];
@@ -181,6 +182,11 @@ pub(crate) struct Extra {
     pub overwriting: Option<[u32; 2]>,
     /// Derived: the keys among `outputs`; empty for a job of one task.
     pub keys: PublishedKeys,
+    pub losses: Losses,
+    /// The job for which a task was last evicted; 0: none.
+    pub evicted_for: u64,
+    /// The log time since which the job has had tasks ready to start, if its queue waits before it evicts.
+    pub waiting_since_ms: Option<u64>,
     /// The current attempt of a multi-node job.
     pub gang: Option<Arc<Gang>>,
 }

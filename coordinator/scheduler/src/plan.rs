@@ -14,6 +14,7 @@ mod launches;
 mod locality;
 mod machines;
 mod packing;
+mod preempt;
 mod spread;
 mod worker;
 
@@ -24,7 +25,7 @@ use std::{
 
 use proto::{
     internal::{
-        GrantGang, GrantRun, OpenSession, OrdinalRange, ReserveGang, assign_publications::Assignment,
+        GrantGang, GrantRun, OpenSession, OrdinalRange, Preempt, ReserveGang, assign_publications::Assignment,
         reserve::Reservation as Reserved,
     },
     v1::AttemptKey,
@@ -34,9 +35,11 @@ pub(crate) use self::lanes::rank_of;
 pub use self::launches::{GangDemand, Offer, WantedLaunch};
 pub use self::locality::{Holders, Locality};
 pub use self::machines::{Deferred, Demand};
+pub(crate) use self::preempt::{Claimant, Forecast};
 use self::{
     gangs::{Gangs, Turn},
     lanes::{Head, Lane},
+    preempt::Preempting,
     spread::Spread,
     worker::{Tenure, Worker},
 };
@@ -57,6 +60,8 @@ use crate::{
 pub struct Cursor {
     /// For each queue the priority (negated) and number of the first job that was not looked at; absent: none is left.
     at: BTreeMap<Arc<str>, Option<QueuePosition>>,
+    /// The log time before which no plan looks for victims, because the last search was expensive.
+    search_from_ms: u64,
 }
 
 /// The planner's proposals.
@@ -72,6 +77,10 @@ pub struct Plan {
     pub publications: Vec<Assignment>,
     /// Reservations to make or release, for jobs that fit nowhere.
     pub reservations: Vec<Reserved>,
+    /// Evictions, and claims to release. To be proposed after the grants, unless it is empty.
+    pub preempt: Preempt,
+    /// The log time at which a plan for the same state may differ, because a protection or a wait has ended.
+    pub wake_ms: Option<u64>,
     /// The position at which an unfinished plan is resumed.
     pub cursor: Cursor,
     /// Whether everything was looked at; then the cursor stands at the start.
@@ -112,9 +121,12 @@ fn run<'s>(mut planner: Planner<'s>, heard: &BTreeSet<u64>, joining: &'s [Worker
     let publications = planner.publications(heard);
     planner.add_workers(joining);
     planner.take_up_reservations();
+    let mut search_from_ms = cursor.search_from_ms;
+    planner.allow_evictions(search_from_ms);
     let cursor = planner.fill(cursor);
     if cursor.is_none() {
         planner.grant_ahead();
+        search_from_ms = planner.preempting.pause_until_ms(planner.state.time_ms).unwrap_or(search_from_ms);
     }
     Plan {
         reservations: planner.new_reservations(),
@@ -123,7 +135,9 @@ fn run<'s>(mut planner: Planner<'s>, heard: &BTreeSet<u64>, joining: &'s [Worker
         grants: planner.grants,
         publications,
         finished: cursor.is_none(),
-        cursor: cursor.unwrap_or_default(),
+        cursor: Cursor { search_from_ms, ..cursor.unwrap_or_default() },
+        preempt: planner.preempting.command,
+        wake_ms: planner.preempting.wake_ms,
     }
 }
 
@@ -152,6 +166,7 @@ struct Planner<'s> {
     /// Whether any worker may have a reservation; while false, the search for one is skipped.
     keeps_room: bool,
     gangs: Gangs<'s>,
+    preempting: Preempting<'s>,
     steps: usize,
     tasks: usize,
     grants: Vec<GrantRun>,
@@ -191,6 +206,7 @@ impl<'s> Planner<'s> {
             unpassable: BTreeSet::new(),
             reservations: Vec::new(),
             keeps_room: false,
+            preempting: Preempting::default(),
             gangs: Gangs::default(),
             steps: budget,
             tasks: limits::GRANTS_IN_AN_ENTRY,
@@ -260,7 +276,7 @@ impl<'s> Planner<'s> {
         let job = self.job(head.turn.1);
         let taken = self.taken.get(&head.turn.1).copied().unwrap_or_default();
         let queued = match head.grown {
-            Some(_) => u32::from(job.startable()),
+            Some(ordinal) => u32::from(job.startable() && !self.preempting.placed.contains(&(head.turn.1, ordinal))),
             None => job.counts.pending - (taken.count - taken.grown),
         };
         queued.min(job.room().saturating_sub(taken.count))
@@ -304,7 +320,10 @@ impl<'s> Planner<'s> {
             let granted = self.place(&head, wanted);
             let spread = |at: usize| self.spreads.get(&(&*head.bucket.queue, &*head.bucket.ask, at));
             let full = (0..head.bucket.ask.shapes.len()).all(|at| spread(at).is_some_and(Spread::is_empty));
-            if full && granted < wanted {
+            // Once all its tasks have claims, the next job of the bucket may claim room too.
+            if full && self.preempt(&head) {
+                lane.push_next(self.state, &head);
+            } else if full && granted < wanted {
                 self.keep_room(&head);
             }
             let closed = head.bucket.ask.shapes.iter().all(|shape| self.room(head.bucket, shape) == 0);
@@ -385,6 +404,12 @@ impl<'s> Planner<'s> {
 
     /// Adds `total` granted tasks of a head to the plan's loads, licenses and budget.
     fn count_grants(&mut self, head: &Head<'s>, total: u32, alternative: usize, ahead: bool) {
+        self.count_load(head, total, alternative, ahead);
+        self.tasks = self.tasks.saturating_sub(total as usize);
+        self.steps = self.steps.saturating_sub(total as usize);
+    }
+
+    fn count_load(&mut self, head: &Head<'s>, total: u32, alternative: usize, ahead: bool) {
         let taken = self.taken.entry(head.turn.1).or_default();
         taken.count += total;
         taken.grown += if head.grown.is_some() { total } else { 0 };
@@ -399,8 +424,6 @@ impl<'s> Planner<'s> {
         for (name, each) in &head.bucket.ask.licenses {
             *self.licenses.entry(name).or_default() += u64::from(*each) * u64::from(total);
         }
-        self.tasks = self.tasks.saturating_sub(total as usize);
-        self.steps = self.steps.saturating_sub(total as usize);
     }
 }
 

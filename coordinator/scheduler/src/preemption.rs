@@ -6,7 +6,7 @@
 mod policy;
 mod victims;
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use proto::{
     internal::{state_sessions, state_tasks},
@@ -182,7 +182,8 @@ impl State {
     /// Whether a job's next task may evict tasks of some queue that has any running.
     pub(crate) fn has_grounds(&self, job: &Job) -> bool {
         let name = &*job.terms.queue;
-        let Some(queue) = self.queues.get(name).filter(|queue| queue.may_evict) else { return false };
+        let may_start = |queue: &&Queue| queue.may_evict && self.room_for_nodes(job) >= job.terms.nodes().max(1).into();
+        let Some(queue) = self.queues.get(name).filter(may_start) else { return false };
         let shape = job.terms.shape();
         let grounds = Grounds::new(name, queue, &queue.load.with(shape, job.terms.nodes().max(1)), shape);
         self.queues.iter().any(|(name, other)| other.load.running > 0 && grounds.hold_against(name, other))
@@ -195,6 +196,15 @@ impl State {
             let record = self.jobs.get(*job).and_then(|job| job.records.get(ordinal));
             record.is_some_and(|record| record.eviction.is_some())
         })
+    }
+
+    /// The state as it would be at a later log time. Explanations need it, since protections end without an entry.
+    pub fn as_of(&self, time_ms: u64) -> Cow<'_, Self> {
+        if time_ms > self.time_ms && self.preempts() {
+            Cow::Owned(Self { time_ms, ..self.clone() })
+        } else {
+            Cow::Borrowed(self)
+        }
     }
 
     /// The bound on the grace of an attempt that is being evicted.

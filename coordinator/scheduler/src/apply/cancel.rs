@@ -154,7 +154,7 @@ impl Step<'_> {
             let record = job.records.get_mut(&ordinal).expect("it was listed");
             let attempt = record.attempt;
             match &mut record.phase {
-                Phase::Leased(lease) if lease.kill.is_some() => stopped.asked_before += 1,
+                Phase::Leased(lease) if lease.is_stopped_for_good() => stopped.asked_before += 1,
                 Phase::Leased(lease) => {
                     lease.kill = Some(Kill { index: *index, cause: Cause::Cancelled });
                     let key = AttemptKey { job_id: id, ordinal, attempt };

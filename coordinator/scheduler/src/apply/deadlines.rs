@@ -11,17 +11,19 @@ use crate::{
 
 /// The position of the queue time limit in `Job::deadlines`.
 const QUEUE: u8 = 0;
+/// The position of a multi-node job's ready time there.
+const READY: u8 = 2;
 
 impl Step<'_> {
     /// Enforces at most `most` expired limits, and returns their number.
     pub(super) fn end_limits(&mut self, most: u32) -> u32 {
         let mut count = 0;
         while let Some((_, id, which)) = self.overdue().filter(|_| count < most) {
-            self.note_over(id, which);
-            if which == QUEUE {
-                self.end_waiting(id)
+            if which == READY {
+                self.end_barrier(id);
             } else {
-                self.end_all(id)
+                self.note_over(id, which);
+                if which == QUEUE { self.end_waiting(id) } else { self.end_all(id) }
             }
             self.settle();
             count += 1;
@@ -56,6 +58,9 @@ impl Step<'_> {
     /// Fails the job's waiting tasks, and asks its leased tasks to stop.
     pub(super) fn fail_rest(&mut self, id: u64, cause: Cause, reason: String) {
         self.fail_untried(id, cause, reason);
+        if self.stop_gang(id, cause).is_some() {
+            return;
+        }
         let State { jobs, indexes, index, wall_ms, .. } = &mut *self.state;
         let job = jobs.get_mut(id).expect("it was found");
         let ordinals: Vec<u32> = job.records.keys().copied().collect();

@@ -138,11 +138,10 @@ impl Step<'_> {
     pub(super) fn conclude(&mut self, mut ending: Ending) -> End {
         self.settle_eviction(&mut ending);
         let Ending { key, mut fact, killed, retryable, manifest } = ending;
-        let State { jobs, sessions, queues, indexes, index, time_ms, .. } = &mut *self.state;
+        let State { jobs, queues, time_ms, .. } = &mut *self.state;
         let job = jobs.get_mut(key.job_id).expect("an attempt is of a job");
         let record = job.records.get_mut(&key.ordinal).expect("an attempt has a record");
-        let (ran, cause, exit_code, signal, session) =
-            (fact.run_ms, fact.cause, fact.exit_code, fact.signal, fact.session);
+        let (ran, cause, exit_code) = (fact.run_ms, fact.cause, fact.exit_code);
         let succeeded = cause == Cause::ExitCode && exit_code == 0;
         let end = if killed == Some(Cause::Cancelled) || cause == Cause::Cancelled {
             End::Cancelled
@@ -191,6 +190,16 @@ impl Step<'_> {
         {
             queue.recent.note(ran);
         }
+        self.record_end(Ending { key, fact, killed, retryable, manifest }, end);
+        end
+    }
+
+    /// Carries out the decision on an attempt.
+    pub(super) fn record_end(&mut self, ending: Ending, end: End) {
+        let Ending { key, mut fact, killed, manifest, .. } = ending;
+        let State { jobs, sessions, indexes, index, time_ms, .. } = &mut *self.state;
+        let job = jobs.get_mut(key.job_id).expect("an attempt is of a job");
+        let Fact { cause, exit_code, signal, session, .. } = fact;
         match end {
             End::Publishing => {
                 fact.place = TaskPhase::Succeeded;
@@ -242,7 +251,6 @@ impl Step<'_> {
         if broken {
             self.break_off(key.job_id);
         }
-        end
     }
 
     /// Cancels the rest of an array that has reached its limit of failures.

@@ -78,10 +78,7 @@ impl State {
             let message = format!("job {id} may run at most once, so it can't be requeued");
             return Err(Rejection::conflict("AT_MOST_ONCE", message).hint("cancel it, and submit it again"));
         }
-        if job.terms.nodes() > 1 && !requeue.tasks.is_empty() {
-            let message = format!("job {id} is a multi-node job, whose nodes can only be requeued together");
-            return Err(Rejection::invalid("ranges", message).hint(format!("use `millgrid job requeue {id}`")));
-        }
+        job.admit_all_nodes(&requeue.tasks, "requeue")?;
         // Tasks that are being evicted or requeued already make no difference: they end as the caller wants.
         let stays = |ordinal: &u32| job.records[ordinal].lease().and_then(|lease| lease.kill);
         if leased(job, requeue).iter().any(|ordinal| stays(ordinal).is_none_or(|kill| kill.cause == Cause::Preempted)) {
@@ -274,31 +271,37 @@ impl Step<'_> {
     /// Decides whether an eviction or a requeue ended an attempt. If so, `killed` stays `Preempted`. If the attempt
     /// ended before the signal, `killed` is cleared, and the end counts as any other.
     pub(super) fn settle_eviction(&mut self, ending: &mut Ending) {
-        let State { jobs, queues, .. } = &mut *self.state;
-        let job = jobs.get_mut(ending.key.job_id).expect("an attempt is of a job");
-        let record = job.records.get_mut(&ending.key.ordinal).expect("an attempt has a record");
-        let eviction = record.eviction.take();
-        let Some(eviction) = eviction.filter(|_| ending.killed == Some(Cause::Preempted)) else { return };
-        let fact = &mut ending.fact;
-        match fact.cause {
-            // A worker of an older release reports any stop that it doesn't know as a cancel.
-            Cause::Preempted | Cause::Cancelled | Cause::Gang => {
-                let detail = match &*fact.detail {
-                    "" => eviction.describe(),
-                    detail => format!("{}; {detail}", eviction.describe()),
-                };
-                (fact.cause, fact.detail) = (Cause::Preempted, cut(&detail, limits::DETAIL_BYTES).into());
-            }
-            Cause::WorkerLost | Cause::SpotReclaimed => {}
-            _ => {
-                ending.killed = None;
-                return;
+        let Ending { key, fact, killed, .. } = ending;
+        // A worker of an older release reports any stop that it doesn't know as a cancel.
+        let was_stopped = matches!(fact.cause, Cause::Preempted | Cause::Cancelled | Cause::Gang);
+        if *killed == Some(Cause::Preempted) {
+            if was_stopped || matches!(fact.cause, Cause::WorkerLost | Cause::SpotReclaimed) {
+                self.count_lost_cpu(key, fact.cpu_ms);
+            } else {
+                *killed = None;
             }
         }
-        if !eviction.is_requeue() && !job.terms.has_checkpoint {
-            let queue = queues.get_mut(&job.terms.queue).expect("a job's queue exists");
+        let job = self.state.jobs.get_mut(key.job_id).expect("an attempt is of a job");
+        let eviction = job.records.get_mut(&key.ordinal).expect("an attempt has a record").eviction.take();
+        if let Some(eviction) = eviction.filter(|_| was_stopped && *killed == Some(Cause::Preempted)) {
+            let detail = match &*fact.detail {
+                "" => eviction.describe(),
+                detail => format!("{}; {detail}", eviction.describe()),
+            };
+            (fact.cause, fact.detail) = (Cause::Preempted, cut(&detail, limits::DETAIL_BYTES).into());
+        }
+    }
+
+    /// Counts CPU time as lost if the attempt is being evicted and has no checkpoint to resume from.
+    pub(super) fn count_lost_cpu(&mut self, key: &AttemptKey, cpu_ms: u64) {
+        if self.state.max_grace_ms(key).is_none() {
+            return;
+        }
+        let job = self.state.jobs.get_mut(key.job_id).expect("an attempt is of a job");
+        if !job.terms.has_checkpoint {
+            let queue = self.state.queues.get_mut(&job.terms.queue).expect("a job's queue exists");
             for losses in [&mut queue.losses, &mut job.extra_mut().losses] {
-                losses.cpu_ms = losses.cpu_ms.saturating_add(fact.cpu_ms);
+                losses.cpu_ms = losses.cpu_ms.saturating_add(cpu_ms);
             }
         }
     }

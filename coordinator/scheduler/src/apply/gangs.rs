@@ -35,7 +35,7 @@ impl State {
             session.accepts()
                 && (&session.about.pool, session.about.zone()) == (&first.about.pool, first.about.zone())
                 && ask.unmet(&session.about).is_none()
-                && ask.shape().fits(&session.free())
+                && ask.shape().fits(&session.room_for(grant.job_id))
         };
         grant.sessions.len() == nodes
             && grant.sessions.iter().collect::<BTreeSet<_>>().len() == nodes

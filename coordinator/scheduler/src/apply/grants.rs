@@ -164,9 +164,9 @@ impl Granting<'_> {
         if self.licenses.room(&self.ask.licenses) == 0 {
             return false;
         }
-        let fits = shape.fits(&session.free());
+        let fits = shape.fits(&session.room_for(self.id));
         // A task that needs a license isn't granted ahead: it would hold the license without running.
-        let may_wait = !job.terms.at_most_once && self.ask.licenses.is_empty();
+        let may_wait = !job.terms.at_most_once && self.ask.licenses.is_empty() && session.claims.is_empty();
         let ahead_allowed = self.may_be_ahead && may_wait && session.holds.ahead.len() < limits::AHEAD;
         if !fits && !ahead_allowed {
             return false;
@@ -188,8 +188,16 @@ impl Granting<'_> {
         match job.records.get_mut(&ordinal) {
             Some(record) => (record.attempt, record.phase) = (attempt, Phase::Leased(lease)),
             None => {
-                let record =
-                    Record { attempt, failures: 0, lost: 0, requeues: 0, memory_mib: 0, phase: Phase::Leased(lease) };
+                let record = Record {
+                    attempt,
+                    failures: 0,
+                    lost: 0,
+                    requeues: 0,
+                    evictions: 0,
+                    eviction: None,
+                    memory_mib: 0,
+                    phase: Phase::Leased(lease),
+                };
                 job.records.insert(ordinal, record);
             }
         }
@@ -202,6 +210,7 @@ impl Granting<'_> {
         self.queue.count(&job.terms.owner, |load| load.lease(shape, !fits));
         if fits {
             session.holds.used.add(shape);
+            session.use_claim(self.id, shape);
         } else {
             session.holds.ahead.insert((self.index, self.id, ordinal));
         }

@@ -59,6 +59,7 @@ impl State {
         let mut sizes = Vec::with_capacity(count);
         for job in jobs {
             let tasks_of_job = self.admit_job(owner, job, &sizes)?;
+            self.admit_preemptible(job)?;
             sizes.push(tasks_of_job);
             tasks += tasks_of_job;
             spec_bytes += job.spec.len() as u64;

@@ -16,6 +16,9 @@ use crate::{
     shape::{Resource, Shape},
 };
 
+/// The jobs of one dry run whose victims are counted.
+const JOBS_WITH_VICTIMS: usize = 8;
+
 impl Pool {
     /// Whether the largest instance of some pool could hold one such task, in one of the ways it asks for. `Err` says,
     /// for each pool, what lacks and what is the most that could be asked.
@@ -52,6 +55,15 @@ pub(super) fn feasible(shapes: &[Shape], pools: &[Pool]) -> Result<(), String> {
 impl State {
     /// A dry run of a job: where it fits, and how much of it could start now if nothing else were queued.
     pub fn plan_job(&self, job: &JobSubmission, pools: &[Pool]) -> JobPlan {
+        self.dry_run(job, pools, true)
+    }
+
+    /// [`Self::plan_job`] for several jobs. Victims are counted for the first few, since that looks at every lease.
+    pub fn plan_jobs(&self, jobs: &[JobSubmission], pools: &[Pool]) -> Vec<JobPlan> {
+        jobs.iter().enumerate().map(|(position, job)| self.dry_run(job, pools, position < JOBS_WITH_VICTIMS)).collect()
+    }
+
+    fn dry_run(&self, job: &JobSubmission, pools: &[Pool], counts_victims: bool) -> JobPlan {
         let resources = job.resources.unwrap_or_default();
         let ask = JobSubmission { resources: Some(resources), ..job.clone() }.ask();
         let task_count: u64 = job.ranges.iter().map(IndexRange::count).sum();
@@ -64,6 +76,9 @@ impl State {
             workers_free_now += u32::from(ask.shapes.iter().any(|shape| shape.fits(&free)));
             startable = startable.saturating_add(ask.shapes.iter().map(|shape| shape.times(&free)).max().unwrap_or(0));
         }
+        if ask.nodes > 0 && !self.has_room_for_gang(&ask) {
+            startable = 0;
+        }
         let tasks_startable_now = startable.min(most).min(self.licenses.room(&ask.licenses));
         // The job would be last among its priority. If no worker could hold it, the queue's pace predicts nothing.
         let waits = tasks_startable_now == 0 && workers_that_fit > 0;
@@ -71,14 +86,14 @@ impl State {
         let queue = if job.queue.is_empty() { DEFAULT } else { &job.queue };
         let claimant = Claimant { id: 0, queue, ask: &ask, nodes: job.nodes, spec: &job.spec };
         let unplaced = most.min(self.licenses.room(&ask.licenses)) - tasks_startable_now;
-        let (victims, protection) = self.plan_evictions(&claimant, unplaced);
+        let (victims, protection) = self.plan_evictions(&claimant, if counts_victims { unplaced } else { 0 });
         JobPlan {
             task_count,
             workers_that_fit,
             workers_free_now,
             workers: self.sessions.len() as u32,
             tasks_startable_now,
-            reasons: protection.into_iter().chain(self.reasons_of_workers(0, &ask, pools)).collect(),
+            reasons: protection.into_iter().chain(self.reasons_of_placement(0, &ask, pools)).collect(),
             victims,
             infeasible: feasible(&ask.shapes, pools).err().unwrap_or_default(),
             estimated_start_time: if waits { self.start_of_turn(&job.queue, turn) } else { None },

@@ -75,7 +75,7 @@ impl State {
         let has_room = |number: &u64, session: &Session| {
             let kept = reservations.get(number).filter(|job| self.is_kept_from(id, **job));
             let kept = kept.and_then(|job| self.jobs.get(*job)).map(|job| *job.terms.shape()).unwrap_or_default();
-            ask.shape().fits(&session.free().less(&kept))
+            ask.shape().fits(&session.room_for(id).less(&kept))
         };
         let mut sites: BTreeMap<_, Count> = BTreeMap::new();
         for (number, session) in self.sessions.iter().filter(|(_, session)| session.could_run_node(ask)) {

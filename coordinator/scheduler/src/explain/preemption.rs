@@ -37,7 +37,7 @@ impl State {
 
     /// The prospects of preemption for a job that waits only for room on a worker.
     pub(super) fn reason_of_preemption(&self, id: u64, job: &Job, ask: &Requirements) -> Option<Reason> {
-        if !self.queues.get(&job.terms.queue)?.may_evict || !self.has_grounds(job) {
+        if !self.has_grounds(job) {
             return None;
         }
         let forecast = self.forecast_evictions(&Claimant::of(id, job, ask), job.terms.nodes().max(1).into());

@@ -7,7 +7,6 @@ use proto::v1::{Reason, WaitReason};
 use super::{Pool, feasible, reason};
 use crate::{
     State,
-    queue::Reservation,
     requirements::{Requirements, Unmet},
     session::Session,
     shape::{Resource, Shape},
@@ -39,7 +38,7 @@ enum Obstacle {
 }
 
 impl State {
-    fn obstacle(&self, id: u64, session: &Session, kept: Option<&Reservation>, ask: &Requirements) -> Obstacle {
+    fn obstacle(&self, id: u64, session: &Session, kept: Option<u64>, ask: &Requirements) -> Obstacle {
         if session.draining.is_some() {
             return Obstacle::Draining;
         }
@@ -73,21 +72,19 @@ impl State {
             return Obstacle::Claimed(session.claims[0].job);
         }
         match kept {
-            Some(kept) if self.is_kept_from(id, kept) && !self.fits_beside(kept, &free, ask) => {
-                Obstacle::Kept(kept.job)
-            }
+            Some(kept) if self.is_kept_from(id, kept) && !self.fits_beside(kept, &free, ask) => Obstacle::Kept(kept),
             Some(_) | None => Obstacle::None,
         }
     }
 
     /// Whether a reservation keeps job `id` out: it is for another job, which `id` doesn't precede in the same queue.
-    fn is_kept_from(&self, id: u64, kept: &Reservation) -> bool {
-        kept.job != id && !self.stands_before(id, kept.job)
+    pub(super) fn is_kept_from(&self, id: u64, kept: u64) -> bool {
+        kept != id && !self.stands_before(id, kept)
     }
 
     /// Whether a task fits beside the reserved capacity. (A task with a time limit may be backfilled even if not.)
-    fn fits_beside(&self, kept: &Reservation, free: &Shape, ask: &Requirements) -> bool {
-        let Some(job) = self.jobs.get(kept.job) else { return true };
+    fn fits_beside(&self, kept: u64, free: &Shape, ask: &Requirements) -> bool {
+        let Some(job) = self.jobs.get(kept) else { return true };
         ask.shapes.iter().any(|shape| shape.fits(&free.less(job.terms.shape())))
     }
 
@@ -101,10 +98,7 @@ impl State {
             };
             return vec![reason(WaitReason::NoWorkers, 0, detail, "start a worker")];
         }
-        // If several queues have a reservation on one worker, the first queue's counts.
-        let reservations = self.queues.values().rev().filter_map(|queue| queue.reservation.as_ref());
-        let reservations: BTreeMap<u64, &Reservation> =
-            reservations.flat_map(|kept| kept.sessions.iter().map(move |session| (*session, kept))).collect();
+        let reservations = self.reservations_by_session();
         let mut lacking: BTreeMap<Resource, (u32, u64)> = BTreeMap::new();
         let mut constraints: BTreeMap<String, u32> = BTreeMap::new();
         let mut kept: BTreeMap<u64, u32> = BTreeMap::new();
@@ -152,6 +146,9 @@ impl State {
             let advice = match text.split_once('=') {
                 Some((proto::image::LABEL, "on")) => {
                     "an image needs a worker that runs as root, e.g. by `sudo millgrid dev` or `unshare -r millgrid dev`"
+                }
+                Some((proto::gang::LABEL, "on")) => {
+                    "a node needs a current worker with `multi_node = true`, on a network that is open between workers"
                 }
                 Some((proto::archives::LABEL, "on")) => {
                     "upgrade the workers: their release is too old for this job's options"

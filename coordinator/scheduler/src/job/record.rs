@@ -9,7 +9,7 @@ use proto::{
 };
 
 use super::{Fact, NodeEnd};
-use crate::shape::Shape;
+use crate::{preemption::Eviction, shape::Shape};
 
 #[derive(Debug, Clone)]
 pub(crate) struct Record {
@@ -21,6 +21,10 @@ pub(crate) struct Record {
     pub lost: u16,
     /// Attempts that ended in a requeue since the submit or the last `retry`.
     pub requeues: u16,
+    /// Attempts that were evicted since the submit or the last `retry`.
+    pub evictions: u16,
+    /// Present from the request to stop the latest attempt with the cause `preempted` until its end is decided.
+    pub eviction: Option<Box<Eviction>>,
     /// The minimum memory of the next attempt, if the request has grown; otherwise 0.
     pub memory_mib: u64,
     pub phase: Phase,
@@ -116,6 +120,11 @@ impl Record {
 }
 
 impl Lease {
+    /// Whether the attempt was asked to stop for a cause that ends its task. Such a request replaces any other.
+    pub fn is_stopped_for_good(&self) -> bool {
+        self.kill.is_some_and(|kill| kill.cause != Cause::Preempted)
+    }
+
     /// The resources that the lease takes; `current` is what the job asks for now.
     pub fn shape(&self, current: &Shape) -> Shape {
         self.pinned.as_deref().copied().unwrap_or(*current)

@@ -24,6 +24,7 @@ const KEPT_BY_A_PLAN: usize = 8;
 impl<'s> Planner<'s> {
     /// Loads the replicated reservations, and releases those that are no longer valid.
     pub(super) fn take_up_reservations(&mut self) {
+        self.take_up_claims();
         let state = self.state;
         for (name, queue) in &state.queues {
             let Some(Reservation { job, sessions }) = &queue.reservation else { continue };

@@ -53,6 +53,10 @@ impl<'s> Planner<'s> {
     /// Starts a multi-node job, or reserves workers for it.
     pub(super) fn serve_gang(&mut self, head: &Head<'s>) -> Turn {
         let ask = &*head.bucket.ask;
+        // The job has claimed the room of evicted tasks.
+        if self.pending(head) == 0 {
+            return Turn::Reserved;
+        }
         if self.room(head.bucket, ask.shape()) < u64::from(ask.nodes) {
             return Turn::Blocked;
         }
@@ -66,7 +70,7 @@ impl<'s> Planner<'s> {
             self.start_gang(head, &workers);
             return Turn::Started;
         }
-        if self.reserve_for(head, &sites) { Turn::Reserved } else { Turn::Blocked }
+        if self.preempt(head) || self.reserve_for(head, &sites) { Turn::Reserved } else { Turn::Blocked }
     }
 
     /// Proposes the grant of a job's nodes to the workers at these positions, by rank.

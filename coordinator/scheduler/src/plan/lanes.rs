@@ -1,4 +1,4 @@
-//! The order in which queues are served: first the queues below their guarantee, then by least recent usage of the
+//! The order in which queues are served: first the queues below their guarantee, then by tier, then by least recent usage of the
 //! dominant resource relative to weight. The plan's own grants count as one second of usage, so that queues without
 //! past usage also share free capacity by weight.
 
@@ -79,6 +79,7 @@ pub(super) struct Lanes<'s> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank {
     has_its_guarantee: bool,
+    tier: Reverse<i32>,
     share: u128,
 }
 
@@ -90,6 +91,7 @@ impl<'s> Lanes<'s> {
         let quota = match (self.order.peek(), lane.peek()) {
             (None, _) | (_, None) => u64::MAX,
             (Some(_), Some(_)) if !rank.has_its_guarantee => 1,
+            (Some(Reverse((next, _))), Some(_)) if next.tier != rank.tier => u64::MAX,
             (Some(Reverse((next, _))), Some(head)) => {
                 let each = planner.share_of(head.bucket.ask.shape(), lane.queue).max(1);
                 u64::try_from(next.share.saturating_sub(rank.share) / each).unwrap_or(u64::MAX).saturating_add(1)
@@ -117,7 +119,7 @@ impl<'s> Lanes<'s> {
             (lane.name, turn)
         });
         let closed = self.closed.into_iter().map(|name| (name, None));
-        Cursor { at: open.chain(closed).collect() }
+        Cursor { at: open.chain(closed).collect(), ..Cursor::default() }
     }
 
     /// All lanes, the one that is to be served first in front.
@@ -190,7 +192,11 @@ fn rank(queue: &Queue, load: &Load, usage: &Usage, capacity: &Shape) -> Rank {
     let used = |resource: Resource| {
         u128::from(usage.amount(resource)) + u128::from(load.used.amount(resource)) * u128::from(PRESENT_MS)
     };
-    Rank { has_its_guarantee: !queue.is_short(load), share: dominant(used, queue, capacity) }
+    Rank {
+        has_its_guarantee: !queue.is_short(load),
+        tier: Reverse(queue.policy.tier),
+        share: dominant(used, queue, capacity),
+    }
 }
 
 /// The dominant share: the largest fraction of any resource that the amounts take, divided by the queue's weight.

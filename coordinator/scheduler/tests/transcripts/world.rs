@@ -228,7 +228,7 @@ impl World {
             }
             "uses" => {
                 let one = |one: QueueUse| {
-                    let QueueUse { owner, queued, running, cpu_milli, memory_mib } = one;
+                    let QueueUse { owner, queued, running, cpu_milli, memory_mib, .. } = one;
                     format!("{owner} queued={queued} running={running} cpu={cpu_milli} mem={memory_mib}")
                 };
                 state.uses_of(line.get("name").unwrap_or("default")).map(one).collect::<Vec<_>>().join("; ")

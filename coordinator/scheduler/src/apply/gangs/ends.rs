@@ -124,6 +124,12 @@ impl Step<'_> {
         let gang = job.extra_mut().gang.take().expect("a node belongs to an attempt");
         let (terms, mut ends) = (job.terms.clone(), take_ends(job));
         let key = |ordinal| AttemptKey { job_id: id, ordinal, attempt };
+        if terms.launches_first && ends[0].is_success() {
+            // The command ended before an eviction reached it, and the other nodes only served it.
+            for end in ends.iter_mut().filter(|end| end.fact.cause == Cause::Preempted) {
+                (end.fact.cause, end.fact.exit_code, end.fact.signal) = (Cause::ExitCode, 0, 0);
+            }
+        }
         if gang.stopped != Some(Cause::Cancelled) && ends.iter().all(NodeEnd::is_success) {
             for (rank, NodeEnd { fact, manifest, .. }) in (0..).zip(ends) {
                 // Only now may the checkpoint be deleted, and a publication is what tells a worker to do that.
@@ -139,6 +145,10 @@ impl Step<'_> {
         let decisive = (0..terms.nodes()).min_by_key(order).expect("a job has a node");
         let NodeEnd { fact, killed, retryable, .. } = ends[decisive as usize].clone();
         let killed = gang.stopped.or(killed.filter(|cause| *cause == Cause::Preempted));
+        if killed == Some(Cause::Preempted) && is_interruption(fact.cause) {
+            let cpu_ms = ends.iter().map(|end| end.fact.cpu_ms).fold(0, u64::saturating_add);
+            self.count_lost_cpu(&key(decisive), cpu_ms - fact.cpu_ms);
+        }
         let end = self.conclude(Ending { key: key(decisive), fact, killed, retryable, manifest: None });
         for (rank, NodeEnd { fact, .. }) in (0..).zip(ends).filter(|(rank, _)| *rank != decisive) {
             let records = &mut self.state.jobs.get_mut(id).expect("it was found").records;

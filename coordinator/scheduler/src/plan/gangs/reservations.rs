@@ -22,6 +22,10 @@ impl<'s> Planner<'s> {
     pub(in crate::plan) fn take_up_gang_reservations(&mut self) {
         let state = self.state;
         for (pool, kept) in &state.gang_reservations {
+            // A job for which tasks were evicted has its room.
+            if self.taken.contains_key(&kept.job) {
+                continue;
+            }
             let Some(job) = state.jobs.get(kept.job).filter(|job| self.needs_workers(job)) else { continue };
             let (ask, site) = (&*job.terms.ask, (&**pool, &*kept.zone));
             if self.launches().get(&kept.job).is_some_and(|launch| *launch != site) {
@@ -155,7 +159,7 @@ impl<'s> Planner<'s> {
         self.gangs.reserved.insert(site.pool, GangReservation { job, zone: site.zone.into(), sessions });
     }
 
-    fn position_of(&self, session: u64) -> Option<usize> {
+    pub(in crate::plan) fn position_of(&self, session: u64) -> Option<usize> {
         self.workers.binary_search_by_key(&session, |worker| worker.session).ok()
     }
 }

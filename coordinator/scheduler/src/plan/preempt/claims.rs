@@ -95,7 +95,7 @@ impl<'s> Planner<'s> {
     /// Counts tasks that have a claim as if they were granted.
     pub(super) fn count_as_placed(&mut self, head: &Head<'s>, alternative: usize, count: u32) {
         self.preempting.placed.extend(head.grown.map(|ordinal| (head.turn.1, ordinal)));
-        self.count_leases(head, alternative, count, false);
+        self.count_load(head, count, alternative, false);
     }
 
     /// The claimant's place in the queue, if it may start.
@@ -112,9 +112,5 @@ impl<'s> Planner<'s> {
             }
         };
         Some(Head { turn, grown: claim.grown, bucket })
-    }
-
-    fn position_of(&self, session: u64) -> Option<usize> {
-        self.workers.binary_search_by_key(&session, |worker| worker.session).ok()
     }
 }
