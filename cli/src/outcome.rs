@@ -66,6 +66,8 @@ fn of_end(cause: Cause, exit_code: Option<i32>, signal: i32) -> Outcome {
         Cause::Unspecified
         | Cause::QueueTimeLimit
         | Cause::SpotReclaimed
+        | Cause::Preempted
+        | Cause::Gang
         | Cause::WorkerLost
         | Cause::StageIn
         | Cause::StageOut

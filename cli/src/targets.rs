@@ -28,7 +28,7 @@ const LISTED: usize = 10;
 /// Selectors or filters, as given.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Targets {
-    /// Jobs: 42, last; for cancel and retry also tasks: 42.7, 42.0-9
+    /// Jobs: 42, last; for cancel, retry and requeue also tasks: 42.7, 42.0-9
     #[arg(value_name = "JOB", required_unless_present_any = ["state", "label", "queue"], conflicts_with_all = ["state", "label", "queue", "all"])]
     pub selectors: Vec<Selector>,
     /// Instead of IDs, select your jobs in these states

@@ -3,6 +3,7 @@
 mod events;
 mod fetch;
 mod report;
+mod requeue;
 mod set;
 
 use proto::v1::{
@@ -27,6 +28,7 @@ use crate::{
 #[command(before_help = "Examples:
   millgrid job hold 42
   millgrid job release 42
+  millgrid job requeue 42.7           # stop it, save its checkpoint and queue it again
   millgrid job rm -s failed,cancelled -l team=old --yes
   millgrid job fetch 42 --to results
   millgrid job events 42              # the job's timeline
@@ -40,6 +42,8 @@ pub enum Verb {
     Hold(Targets),
     /// Release held jobs
     Release(Targets),
+    /// Stop running tasks, save their checkpoints and queue them again; this uses no retry
+    Requeue(Targets),
     /// Permanently remove finished jobs; their objects on S3 are kept
     Rm(Targets),
     /// Download a job's outputs; an array gets one directory per index
@@ -80,6 +84,7 @@ pub async fn run(verb: Verb, context: &Context) -> Result<u8, Failure> {
         Verb::Export(job) => write_file(&job.selector, &grid).await,
         Verb::Hold(jobs) => change(jobs, true, &grid, context).await,
         Verb::Release(jobs) => change(jobs, false, &grid, context).await,
+        Verb::Requeue(jobs) => requeue::run(jobs, &grid, context).await,
         Verb::Rm(jobs) => remove(jobs, &grid, context).await,
         Verb::Fetch(args) => fetch::run(args, &grid, context).await,
         Verb::Events(args) => events::run(args, &grid, context).await,

@@ -12,6 +12,7 @@ use crate::{
     context::Context,
     failure::Failure,
     grammar::numbers,
+    output,
     submission::build::proto_duration,
     view::queue::{Deleted, FairShare, Queue},
 };
@@ -22,6 +23,8 @@ use crate::{
   millgrid queue ls
   millgrid queue create gpu --weight 3 --max-running 100 --guarantee-cpus 16
   millgrid queue set gpu --max-running none
+  millgrid queue set night --preemptible --min-run 5m
+  millgrid queue set urgent --tier 1          # may evict tasks of `night`
   millgrid queue quota gpu --max-cpus 64      # for every owner; for one: `queue quota gpu ann --max-cpus 128`
   millgrid queue pause gpu   millgrid queue resume gpu   millgrid queue drain gpu
   millgrid queue fair-share --half-life 10m")]
@@ -95,6 +98,9 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
             }
             context.output.named(&rows)?;
             for queue in rows.iter().filter(|_| context.output.asked().is_none()) {
+                for line in queue.preemption_lines() {
+                    output::line(&line)?;
+                }
                 let owners = queue.owners();
                 if !owners.is_empty() {
                     context.output.rows(&owners)?;

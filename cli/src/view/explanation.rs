@@ -24,6 +24,8 @@ pub struct Explanation {
     pub reasons: Vec<Reason>,
     position: Option<u64>,
     ahead: Option<u64>,
+    /// The job for which a task was last evicted, if the caller may see it.
+    evicted_for: Option<u64>,
     estimated_start_time: Moment,
     /// The attempts of the failed task, or of the job's first failed task.
     attempts: Vec<Task>,
@@ -66,6 +68,7 @@ impl From<&v1::Explanation> for Explanation {
             reasons: explanation.reasons.iter().map(Reason::from).collect(),
             position: explanation.position,
             ahead: explanation.ahead,
+            evicted_for: explanation.evicted_for,
             estimated_start_time: moment(explanation.estimated_start_time),
             attempts: {
                 let index = explanation.attempts_index.or(explanation.index).unwrap_or_default();
@@ -105,6 +108,7 @@ impl Explanation {
             let ahead = self.ahead.map(|job| format!(", behind job {job}")).unwrap_or_default();
             lines.push(format!("  position {position} in its queue{ahead}"));
         }
+        lines.extend(self.evicted_for.map(|job| format!("  the last eviction made room for job {job}")));
         if self.estimated_start_time.is_some() {
             let at = self.estimated_start_time;
             lines.push(format!("  may start at {} ({} from now)", local(at), from_now(at)));

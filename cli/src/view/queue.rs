@@ -1,9 +1,11 @@
 //! A queue.
 
+use std::time::Duration;
+
 use proto::v1;
 use serde::Serialize;
 
-use super::{Column, Row, or_dash, some, text, worker};
+use super::{Column, Row, counted, or_dash, some, text, times::seconds, worker};
 use crate::grammar::{duration, words::Word};
 
 /// A queue as JSON has it.
@@ -22,6 +24,15 @@ pub struct Queue {
     usage: f64,
     quotas: Vec<Quota>,
     uses: Vec<Use>,
+    tier: i32,
+    preemptible: bool,
+    /// This and the next two are in seconds. A coordinator of an older release has none of them.
+    min_run: Option<f64>,
+    max_grace: Option<f64>,
+    /// Null: `auto`.
+    preempt_after: Option<f64>,
+    evictions: u64,
+    lost_cpu_seconds: f64,
 }
 
 /// The quota of one owner; without a name, the default quota.
@@ -40,6 +51,7 @@ struct Use {
     running: u64,
     cpu_milli: u64,
     memory_mib: u64,
+    gpus: u64,
 }
 
 /// A queue's guarantee; null: nothing is guaranteed.
@@ -48,6 +60,7 @@ struct Guarantee {
     running: Option<u64>,
     cpu_milli: Option<u64>,
     memory_mib: Option<u64>,
+    gpus: Option<u64>,
 }
 
 /// Upper limits; null: no limit.
@@ -57,6 +70,7 @@ struct Limits {
     max_cpu_milli: Option<u64>,
     max_memory_mib: Option<u64>,
     max_queued: Option<u64>,
+    max_gpus: Option<u64>,
 }
 
 impl From<v1::QueueLimits> for Limits {
@@ -66,6 +80,7 @@ impl From<v1::QueueLimits> for Limits {
             max_cpu_milli: some(limits.max_cpu_milli),
             max_memory_mib: some(limits.max_memory_mib),
             max_queued: some(limits.max_queued),
+            max_gpus: some(limits.max_gpus),
         }
     }
 }
@@ -73,6 +88,7 @@ impl From<v1::QueueLimits> for Limits {
 impl From<&v1::Queue> for Queue {
     fn from(queue: &v1::Queue) -> Self {
         let guarantee = queue.guarantee.unwrap_or_default();
+        let preemption = queue.preemption.unwrap_or_default();
         let quota = |quota: &v1::Quota| Quota {
             owner: text(&quota.owner),
             limits: quota.limits.unwrap_or_default().into(),
@@ -84,6 +100,7 @@ impl From<&v1::Queue> for Queue {
             running: one.running,
             cpu_milli: one.cpu_milli,
             memory_mib: one.memory_mib,
+            gpus: one.gpus,
         };
         Self {
             name: queue.name.clone(),
@@ -98,23 +115,50 @@ impl From<&v1::Queue> for Queue {
                 running: some(guarantee.running),
                 cpu_milli: some(guarantee.cpu_milli),
                 memory_mib: some(guarantee.memory_mib),
+                gpus: some(guarantee.gpus),
             },
             placement: queue.placement().word().or_else(|| v1::Placement::Spread.word()),
             usage: queue.usage,
             quotas: queue.quotas.iter().map(quota).collect(),
             uses: queue.uses.iter().map(one).collect(),
+            tier: preemption.tier,
+            preemptible: preemption.preemptible,
+            min_run: seconds(preemption.min_run.as_ref()),
+            max_grace: seconds(preemption.max_grace.as_ref()),
+            preempt_after: seconds(preemption.preempt_after.as_ref()),
+            evictions: queue.evictions,
+            lost_cpu_seconds: queue.lost_cpu_seconds,
         }
     }
 }
 
 impl Queue {
-    fn state(&self) -> &'static str {
-        match (self.paused, self.draining) {
+    fn state(&self) -> String {
+        let state = match (self.paused, self.draining) {
             (false, false) => "open",
             (true, false) => "paused",
             (false, true) => "draining",
             (true, true) => "paused, draining",
+        };
+        if self.preemptible { format!("{state}, preemptible") } else { state.to_owned() }
+    }
+
+    /// Sentences about the queue's part in preemption; none if it has no part.
+    pub fn preemption_lines(&self) -> Vec<String> {
+        let (name, mut lines) = (&self.name, Vec::new());
+        if self.tier != 0 || self.preempt_after.is_some() {
+            let after = self.preempt_after.map_or("auto".to_owned(), time);
+            lines.push(format!("{name}: tier {}, preempt after {after}", self.tier));
         }
+        if self.preemptible {
+            let [min_run, max_grace] = [self.min_run, self.max_grace].map(|seconds| or_dash(seconds.map(time)));
+            lines.push(format!("{name}: preemptible, min run {min_run}, max grace {max_grace}"));
+        }
+        if self.evictions > 0 {
+            let lost = duration::short(Duration::from_secs_f64(self.lost_cpu_seconds));
+            lines.push(format!("{name}: {}, which lost {lost} of CPU time", counted(self.evictions, "eviction")));
+        }
+        lines
     }
 
     /// The owners' usage and quotas: first the default quota, then each owner who has a quota or any usage here.
@@ -129,6 +173,7 @@ impl Queue {
                 running: of(used.map(|one| one.running), limits.max_running),
                 cpus: of(used.map(|one| worker::cpus(one.cpu_milli)), limits.max_cpu_milli.map(worker::cpus)),
                 memory: of(used.map(|one| worker::memory(one.memory_mib)), limits.max_memory_mib.map(worker::memory)),
+                gpus: of(used.map(|one| one.gpus), limits.max_gpus),
                 queued: of(used.map(|one| one.queued), limits.max_queued),
                 submits: or_dash(bound.and_then(|quota| quota.max_submits)),
             }
@@ -138,6 +183,10 @@ impl Queue {
         let absent = absent.filter(|owner| !self.uses.iter().any(|one| one.owner == *owner));
         quota(None).map(|_| row(None)).into_iter().chain(here.chain(absent).map(|owner| row(Some(owner)))).collect()
     }
+}
+
+fn time(seconds: f64) -> String {
+    duration::exact(Duration::from_secs_f64(seconds))
 }
 
 /// `3 of 10`, or whichever of the two numbers is known.
@@ -157,6 +206,7 @@ pub struct Owner {
     memory: String,
     queued: String,
     submits: String,
+    gpus: String,
 }
 
 impl Row for Owner {
@@ -167,8 +217,9 @@ impl Row for Owner {
         ("MEM", |owner| owner.memory.clone()),
         ("QUEUED", |owner| owner.queued.clone()),
         ("SUBMITS/S", |owner| owner.submits.clone()),
+        ("GPUS", |owner| owner.gpus.clone()),
     ];
-    const CSV: &'static str = "name running cpus memory queued submits";
+    const CSV: &'static str = "name running cpus memory queued submits gpus";
 }
 
 /// A queue that is gone, as JSON has it.
@@ -192,7 +243,7 @@ pub struct FairShare {
 
 impl From<&v1::FairShare> for FairShare {
     fn from(fair_share: &v1::FairShare) -> Self {
-        Self { half_life: super::times::seconds(fair_share.half_life.as_ref()).unwrap_or_default() }
+        Self { half_life: seconds(fair_share.half_life.as_ref()).unwrap_or_default() }
     }
 }
 
@@ -202,15 +253,14 @@ impl FairShare {
         if self.half_life == 0.0 {
             return "only current usage counts".to_owned();
         }
-        let span = duration::exact(std::time::Duration::from_secs_f64(self.half_life));
-        format!("half-life {span}: past usage counts half after this time")
+        format!("half-life {}: past usage counts half after this time", time(self.half_life))
     }
 }
 
 impl Row for Queue {
     const TABLE: &'static [Column<Self>] = &[
         ("NAME", |queue| queue.name.clone()),
-        ("STATE", |queue| queue.state().to_owned()),
+        ("STATE", |queue| queue.state()),
         ("WEIGHT", |queue| queue.weight.to_string()),
         ("QUEUED", |queue| queue.queued.to_string()),
         ("RUNNING", |queue| queue.running.to_string()),
@@ -226,8 +276,13 @@ impl Row for Queue {
         ("GUARANTEED CPUS", |queue| or_dash(queue.guarantee.cpu_milli.map(worker::cpus))),
         ("GUARANTEED MEM", |queue| or_dash(queue.guarantee.memory_mib.map(worker::memory))),
         ("PLACEMENT", |queue| or_dash(queue.placement.as_ref())),
+        ("MAX GPUS", |queue| or_dash(queue.limits.max_gpus)),
+        ("GUARANTEED GPUS", |queue| or_dash(queue.guarantee.gpus)),
+        ("TIER", |queue| queue.tier.to_string()),
+        ("EVICTIONS", |queue| queue.evictions.to_string()),
     ];
     const CSV: &'static str = "name weight paused limits.max_running limits.max_cpu_milli limits.max_memory_mib \
         limits.max_queued queued running share draining guarantee.running guarantee.cpu_milli guarantee.memory_mib \
-        placement usage";
+        placement usage limits.max_gpus guarantee.gpus tier preemptible min_run max_grace preempt_after evictions \
+        lost_cpu_seconds";
 }

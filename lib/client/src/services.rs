@@ -57,6 +57,7 @@ calls! { "Jobs and their tasks." jobs -> Jobs:
     read list_outputs(ListOutputsRequest) -> ListOutputsResponse, "A page of published objects.";
     write cancel(CancelJobRequest) -> CancelJobResponse, "Cancels a job or some of its tasks.";
     write retry(RetryJobRequest) -> Job, "New attempts for ended tasks.";
+    write requeue(RequeueJobRequest) -> Job, "Stops running tasks and queues them again, without using a retry.";
     write hold(HoldJobRequest) -> Job, "Keeps what is queued from being started.";
     write release(ReleaseJobRequest) -> Job, "Undoes a hold.";
     write remove(RemoveJobRequest) -> RemoveJobResponse, "Removes a job that has ended.";

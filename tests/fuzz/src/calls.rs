@@ -146,6 +146,7 @@ pub(crate) fn client_seeds() -> Vec<Vec<u8>> {
             ..Default::default()
         }),
         Request::CancelJob(v1::CancelJobRequest { job_id: 1, ranges: selection.clone(), ..Default::default() }),
+        Request::RequeueJob(v1::RequeueJobRequest { job_id: 1, ranges: selection.clone(), ..Default::default() }),
         Request::RetryJob(v1::RetryJobRequest { job_id: 1, ranges: selection, ..Default::default() }),
         Request::RemoveJob(v1::RemoveJobRequest { job_id: 1, ..Default::default() }),
         Request::ExplainJob(v1::ExplainJobRequest { job_id: 1, index: Some(3) }),

@@ -74,6 +74,7 @@ fn target(command: &Kind, outcome: Option<&Outcome>) -> String {
         }
         (_, Kind::CancelTasks(asked)) => format!("job {}", asked.job_id),
         (_, Kind::RetryTasks(asked)) => format!("job {}", asked.job_id),
+        (_, Kind::RequeueTasks(asked)) => format!("job {}", asked.job_id),
         (_, Kind::SetHold(asked)) => format!("job {}", asked.job_id),
         (_, Kind::RemoveJob(asked)) => format!("job {}", asked.job_id),
         (_, Kind::SetJob(asked)) => format!("job {}", asked.job_id),
@@ -144,7 +145,7 @@ fn request_id(asked: &Asked) -> &str {
             }
         };
     }
-    of!(SubmitJob SubmitJobs CancelJob RetryJob HoldJob ReleaseJob SetJob RemoveJob CreateQueue SetQueue DeleteQueue
+    of!(SubmitJob SubmitJobs CancelJob RetryJob RequeueJob HoldJob ReleaseJob SetJob RemoveJob CreateQueue SetQueue DeleteQueue
         SetQuota SetFairShare SetLicense SetHistory CreateToken RevokeToken SetRole SetRevocation SetSecret DrainWorker
         CordonWorker UncordonWorker SetPool DeletePool)
 }

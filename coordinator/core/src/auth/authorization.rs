@@ -84,14 +84,27 @@ impl Permission {
             max_running,
             max_cpu_milli,
             max_memory_mib,
+            max_gpus,
+            guaranteed_gpus,
+            tier,
+            preempt_after,
+            auto_preempt_after,
+            preemptible,
+            min_run,
+            max_grace,
             paused: _,
             draining: _,
             max_queued: _,
             placement: _,
         } = asked.settings.unwrap_or_default();
-        let guarantees = [guaranteed_running, guaranteed_cpu_milli, guaranteed_memory_mib];
-        let caps = [max_running, max_cpu_milli, max_memory_mib];
-        let moves_shares = weight.is_some() || guarantees.iter().chain(&caps).any(Option::is_some);
+        let guarantees = [guaranteed_running, guaranteed_cpu_milli, guaranteed_memory_mib, guaranteed_gpus];
+        let caps = [max_running, max_cpu_milli, max_memory_mib, max_gpus];
+        // A queue that borrows the grid on condition that it yields must not be able to lift that condition.
+        let preemption = tier.is_some()
+            || preemptible.is_some()
+            || auto_preempt_after
+            || [preempt_after, min_run, max_grace].iter().any(Option::is_some);
+        let moves_shares = preemption || weight.is_some() || guarantees.iter().chain(&caps).any(Option::is_some);
         if moves_shares { Self::Share(asked.name.clone()) } else { Self::Operate(asked.name.clone()) }
     }
 
@@ -226,7 +239,7 @@ impl<'c> Rights<'c> {
             Permission::Operate(queue) => Err(self.refused(&format!("operate queue `{queue}`"), "operator", queue)),
             Permission::Share(_) if self.has(UserRole::Operator, "") => Ok(()),
             Permission::Share(queue) => {
-                let what = format!("change the weight, guarantees or resource limits of queue `{queue}`");
+                let what = format!("change the weight, guarantees, resource limits or preemption of queue `{queue}`");
                 Err(self.refused(&what, "operator", ""))
             }
             Permission::Admin if self.has(UserRole::Admin, "") => Ok(()),

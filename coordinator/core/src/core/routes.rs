@@ -219,6 +219,7 @@ calls! {
     ListProgress(asked)   Clients LeaderRead Permission::AnyRole => progress.list(context.state(), sessions, &asker, &asked);
     CancelJob(asked)      Owners Write Permission::stop(asked.job_id) => requests::cancel(context, &asker, asked);
     RetryJob(asked)       Editors Write Permission::change(asked.job_id) => requests::retry(context, specs, &asker, asked);
+    RequeueJob(asked)     Editors Write Permission::change(asked.job_id) => requests::requeue(context, &asker, asked);
     HoldJob(asked)        Owners Write Permission::stop(asked.job_id) => requests::set_hold(&asker, asked.request_id, asked.job_id, true);
     ReleaseJob(asked)     Editors Write Permission::change(asked.job_id) =>
         requests::set_hold(&asker, asked.request_id, asked.job_id, false);

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use proto::{
     internal::{
-        Caller, CancelTasks, JobSubmission, JobSubmissions, PutBlob, Refusal, RemoveJob, Request, RetryTasks, SetHold,
-        SubmitJobs, command::Command, dependency::On,
+        Caller, CancelTasks, JobSubmission, JobSubmissions, PutBlob, Refusal, RemoveJob, Request, RequeueTasks,
+        RetryTasks, SetHold, SubmitJobs, command::Command, dependency::On,
     },
     ranges::{Effort, Unselected},
     v1::{self, IndexRange},
@@ -210,6 +210,14 @@ pub(crate) fn retry(
         failed_only: request.failed_only,
         resources: request.resources,
     }))
+}
+
+pub(crate) fn requeue(context: &Context, asker: &Asker, asked: v1::RequeueJobRequest) -> Result<Command, Refusal> {
+    let tasks = selected(context.state(), asked.job_id, &asked.ranges)?;
+    // Without this marker, the content would equal that of a cancel or a retry.
+    let content = v1::RequeueJobRequest { request_id: "requeue".to_owned(), ..asked };
+    let request = Some(stamp_as(asker, asked.request_id, &content));
+    Ok(Command::RequeueTasks(RequeueTasks { request, job_id: content.job_id, tasks }))
 }
 
 /// The ordinals of a selection. A job that isn't in the state yet may be in an entry on its way: the rules say then.

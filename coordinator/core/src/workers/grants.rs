@@ -249,7 +249,8 @@ impl Specs {
             instructions.starts.push(start);
         }
         for (key, cause) in &sheet.kills {
-            instructions.kills.push(Kill { attempt: Some(*key), cause: *cause as i32 });
+            let max_grace_ms = context.state().max_grace_ms(key);
+            instructions.kills.push(Kill { attempt: Some(*key), cause: *cause as i32, max_grace_ms });
         }
         for (key, manifest) in &sheet.publications {
             let Some(task_index) = context.state().index_of(key.job_id, key.ordinal) else { continue };

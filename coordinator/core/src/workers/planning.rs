@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use proto::internal::{AssignPublications, Entry, GrantRun, GrantTasks, Reserve, command::Command};
+use proto::internal::{AssignPublications, Entry, GrantRun, GrantTasks, Preempt, Reserve, Tick, command::Command};
 use scheduler::Cursor;
 
 use crate::{core::context::Context, limits, raft::proposals::Waiter, workers::locality::Caches};
@@ -24,6 +24,8 @@ pub(crate) struct Planning {
     /// Tasks that were proposed to be granted since the start of the process.
     granted_tasks: u64,
     just_granted: bool,
+    /// The log time at which a plan of this pass expects that time alone allows more, such as an eviction.
+    wake_ms: Option<u64>,
 }
 
 impl Planning {
@@ -60,7 +62,7 @@ impl Planning {
     /// A plan is about to be made, from the cursor on.
     fn begin(&mut self) {
         if !std::mem::replace(&mut self.in_pass, true) {
-            self.changed_in_pass = false;
+            (self.changed_in_pass, self.wake_ms) = (false, None);
         }
     }
 
@@ -109,13 +111,22 @@ impl Planning {
     /// Proposes grants, when there may be some and the last plan is decided.
     pub(crate) fn plan(&mut self, context: &mut Context, heard: &BTreeSet<u64>, caches: &Caches) {
         self.just_granted = false;
-        if self.flying > 0 || self.clean || context.now_ms() < self.not_before_ms || heard.is_empty() {
+        if self.flying > 0 || context.now_ms() < self.not_before_ms || heard.is_empty() {
+            return;
+        }
+        if self.clean {
+            // The state's time moves only with an entry.
+            if self.wake_ms.take_if(|wake_ms| *wake_ms <= context.log_ms()).is_some() {
+                self.flying += 1;
+                context.propose_urgent(Command::Tick(Tick {}), Waiter::Plan);
+            }
             return;
         }
         self.begin();
         let plan = caches.plan(context.state(), heard, &self.cursor, limits::PLAN_STEPS);
         let proposes = !plan.grants.is_empty() || !plan.gangs.is_empty() || !plan.publications.is_empty();
         self.planned(plan.cursor, plan.finished, proposes);
+        self.wake_ms = self.wake_ms.into_iter().chain(plan.wake_ms).min();
         self.granted_tasks += plan.gangs.iter().map(|gang| gang.sessions.len() as u64).sum::<u64>();
         let gangs = plan.gangs.into_iter().map(Command::GrantGang);
         for command in gangs.chain(plan.gang_reservations.into_iter().map(Command::ReserveGang)) {
@@ -125,6 +136,10 @@ impl Planning {
         if !plan.grants.is_empty() {
             self.just_granted = true;
             self.propose_grants(context, plan.grants, Context::propose_urgent);
+        }
+        if plan.preempt != Preempt::default() {
+            self.flying += 1;
+            context.propose_urgent(Command::Preempt(plan.preempt), Waiter::Plan);
         }
         if !plan.reservations.is_empty() {
             self.flying += 1;

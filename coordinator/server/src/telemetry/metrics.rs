@@ -22,7 +22,22 @@ pub struct Metrics {
     expiries: Family<[(&'static str, &'static str); 1], Gauge>,
     s3_errors: Counter<u64, AtomicU64>,
     failed_attempts: Family<[(&'static str, String); 1], Counter>,
+    evictions: Total,
+    lost_cpu_seconds: Total,
     scraped: Vec<Scraped>,
+}
+
+/// A counter of the increases of a sum over the queues, which falls when a queue is deleted.
+#[derive(Default)]
+struct Total {
+    counter: Counter<u64, AtomicU64>,
+    last_sum: AtomicU64,
+}
+
+impl Total {
+    fn follow(&self, sum: u64) {
+        self.counter.inc_by(sum.saturating_sub(self.last_sum.swap(sum, Ordering::Relaxed)));
+    }
 }
 
 type Value = fn(&Running) -> u64;
@@ -137,6 +152,11 @@ impl Default for Metrics {
         let failed_attempts = Family::default();
         let help = "Failed attempts by `cause`; every coordinator counts the same attempts";
         registry.register("attempts_failed", help, failed_attempts.clone());
+        let (evictions, lost_cpu_seconds) = (Total::default(), Total::default());
+        let help = "Attempts that were evicted for other queues; every coordinator counts the same attempts";
+        registry.register("evictions", help, evictions.counter.clone());
+        let help = "CPU time of evicted attempts, not counting jobs that save checkpoints";
+        registry.register_with_unit("evicted_cpu", help, Unit::Seconds, lost_cpu_seconds.counter.clone());
         let mut scraped = Vec::new();
         for (name, help, value) in GAUGES {
             let gauge = Gauge::default();
@@ -148,7 +168,18 @@ impl Default for Metrics {
             registry.register(*name, *help, counter.clone());
             scraped.push(Scraped::Counter(counter, *value));
         }
-        Self { registry, log_sync, snapshot, snapshot_pause, expiries, s3_errors, failed_attempts, scraped }
+        Self {
+            registry,
+            log_sync,
+            snapshot,
+            snapshot_pause,
+            expiries,
+            s3_errors,
+            failed_attempts,
+            evictions,
+            lost_cpu_seconds,
+            scraped,
+        }
     }
 }
 
@@ -179,6 +210,9 @@ impl Metrics {
                 let cause = cause.as_str_name().trim_start_matches("CAUSE_").to_ascii_lowercase();
                 self.failed_attempts.get_or_create(&[("cause", cause)]).inner().store(count, Ordering::Relaxed);
             }
+            let backlog = running.figures().backlog;
+            self.evictions.follow(backlog.evictions);
+            self.lost_cpu_seconds.follow(backlog.lost_cpu_ms / 1_000);
             for one in &self.scraped {
                 match one {
                     Scraped::Gauge(gauge, value) => _ = gauge.set(value(running)),

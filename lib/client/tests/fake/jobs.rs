@@ -99,6 +99,7 @@ impl JobService for Fake {
         list_outputs(ListOutputsRequest) -> ListOutputsResponse,
         cancel_job(CancelJobRequest) -> CancelJobResponse,
         retry_job(RetryJobRequest) -> Job,
+        requeue_job(RequeueJobRequest) -> Job,
         hold_job(HoldJobRequest) -> Job,
         remove_job(RemoveJobRequest) -> RemoveJobResponse,
         release_job(ReleaseJobRequest) -> Job,

@@ -29,7 +29,9 @@ fn largest_field(command: &Kind) -> (&'static str, &'static str) {
     match command {
         Kind::SubmitJobs(_) | Kind::StreamJobs(_) => ("specs", "split the submit; put large scripts and tables on S3"),
         Kind::PutBlob(_) => ("data", "split it into several blobs"),
-        Kind::CancelTasks(_) | Kind::RetryTasks(_) => ("ranges", "name fewer tasks in one call"),
+        Kind::CancelTasks(_) | Kind::RetryTasks(_) | Kind::RequeueTasks(_) => {
+            ("ranges", "name fewer tasks in one call")
+        }
         Kind::OpenSession(_) => ("labels", "give the worker fewer and shorter labels"),
         Kind::WorkerReport(_) => ("report", "send fewer items in one report"),
         Kind::DrainWorker(_) | Kind::SetCordon(_) => ("reason", "shorten it"),
