@@ -132,8 +132,12 @@ pub(crate) fn explain(
         ),
         None => None,
     };
-    let explanation = state.explain(request.job_id, ordinal, &state.ceilings(&context.settings().pools));
+    let ceilings = state.ceilings(&context.settings().pools);
+    let explanation = state.as_of(context.log_ms()).explain(request.job_id, ordinal, &ceilings);
     let mut explanation = explanation.ok_or_else(|| refusal::job_not_found(request.job_id))?;
+    let rights = Rights::of(context.state(), &asker.caller);
+    let may_see = |job: &u64| context.state().whose(*job).is_some_and(|place| rights.may(Action::See, place));
+    explanation.evicted_for = explanation.evicted_for.filter(may_see);
     staging::explain(context.state(), sessions.staging_of(request.job_id), ordinal, &mut explanation);
     pools::explain(context, needs, &mut explanation);
     Ok(Response::Explanation(explanation))
@@ -156,7 +160,7 @@ pub(crate) fn plan_jobs(context: &Context, asker: &Asker, request: v1::PlanJobsR
         context.state().check_submit(&asker.caller.name, &mut jobs)?;
     }
     let ceilings = context.state().ceilings(&context.settings().pools);
-    let mut plans: Vec<_> = jobs.iter().map(|job| context.state().plan_job(job, &ceilings)).collect();
+    let mut plans = context.state().as_of(context.log_ms()).plan_jobs(&jobs, &ceilings);
     if context.ceilings().is_empty() {
         // A worker of any size may join such a grid, so a submit wouldn't be refused either.
         plans.iter_mut().for_each(|plan| plan.infeasible.clear());
