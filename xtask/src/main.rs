@@ -59,7 +59,7 @@ enum Command {
     Bench {
         /// One figure's name; all if left out. `pools`: pools beside AWS's target
         /// tracking. `python`, or one of its figures: calls of functions beside Ray and Dask.
-        /// `staging`: inputs and outputs beside s5cmd
+        /// `staging`: inputs and outputs beside s5cmd. `dashboard`: its pages on a large grid
         name: Option<String>,
         /// `json` for one document
         #[arg(short, long, value_parser = ["table", "json"], default_value = "table")]
