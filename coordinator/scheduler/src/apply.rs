@@ -5,6 +5,7 @@ mod access;
 mod cancel;
 mod deadlines;
 mod declared_pools;
+mod delays;
 mod dependencies;
 mod ends;
 mod evictions;
@@ -22,6 +23,7 @@ mod reports;
 mod reservations;
 mod restore;
 mod retry;
+mod schedules;
 mod sessions;
 mod set_job;
 mod stream;
@@ -30,6 +32,7 @@ mod timers;
 
 pub use restore::{Given, Interrupted};
 pub(crate) use retry::ordinals_in;
+pub use schedules::{SLOT_AHEAD_MS, check_schedule_name};
 pub use sessions::NAME_TAKEN;
 
 use std::collections::BTreeSet;
@@ -121,6 +124,14 @@ commands! {
     SetJob (request)        since 1: admit_set_job,      set_job;
     RemoveJob (request)     since 6: admit_remove,       remove;
     RequeueTasks (request)  since 8: admit_requeue,      requeue_tasks;
+
+    SetSchedule (request)      since 8: admit_set_schedule,    set_schedule;
+    PauseSchedule (request)    since 8: admit_pause_schedule,  pause_schedule;
+    ResumeSchedule (request)   since 8: admit_resume_schedule, resume_schedule;
+    BackfillSchedule (request) since 8: admit_backfill,        backfill;
+    DeleteSchedule (request)   since 8: admit_delete_schedule, delete_schedule;
+    FireSchedule (request)     since 8: admit_fire,            fire;
+    EndDelays                  since 8: admit_always,          end_delays;
 
     OpenSession             since 1: admit_session,      open_session;
     ExpireSession           since 1: admit_expiry,       expire_session;
@@ -295,7 +306,7 @@ impl<'s> Step<'s> {
         while let Some(id) = self.touched.pop() {
             self.changed_jobs.insert(id);
             self.state.note_wait(id);
-            let State { rules, time_ms, jobs, indexes, queues, history, wall_ms, .. } = &mut *self.state;
+            let State { rules, time_ms, jobs, indexes, queues, history, wall_ms, delays, .. } = &mut *self.state;
             let job = jobs.get_mut(id).expect("a touched job exists");
             let ended = job.ended();
             let ends_now = ended && job.ended_ms.get().is_none();
@@ -311,6 +322,13 @@ impl<'s> Step<'s> {
             indexes.set_ready(id, job, job.ready());
             indexes.set_open(id, job, !ended);
             indexes.set_deadlines(id, job);
+            if let Some(time_ms) = job.not_before_ms() {
+                if ended {
+                    delays.remove(&(time_ms, id))
+                } else {
+                    delays.insert((time_ms, id))
+                };
+            }
             let counts = job.counts;
             let before = job.indexed;
             job.indexed.queued = counts.queued();

@@ -3,7 +3,7 @@
 use bytes::BufMut;
 
 use crate::{
-    Applied, Outcome, Rejection,
+    Applied, Outcome, Rejection, ScheduleOutcome,
     job::{Job, Jobs},
     outcome::{Decided, End, Event, SessionEnd},
 };
@@ -127,6 +127,12 @@ fn put_outcome(bytes: &mut Vec<u8>, outcome: &Result<Outcome, Rejection>) {
         }
         Ok(Outcome::Revocation(subject)) => put_name(bytes, 17, subject),
         Ok(Outcome::Pool(name)) => put_name(bytes, 19, name),
+        Ok(Outcome::Schedule(ScheduleOutcome { id, run, first_job, skipped, refused: _ })) => {
+            put_number(bytes, 30, *id);
+            bytes.put_u32_le(*run);
+            bytes.put_u64_le(*first_job);
+            bytes.put_u32_le(*skipped);
+        }
         Ok(Outcome::Secret(grant)) => {
             put_name(bytes, 18, &grant.source);
             put_text(bytes, &grant.owner);

@@ -33,6 +33,7 @@ mod rejection;
 mod requests;
 mod requirements;
 mod rules;
+mod schedules;
 mod session;
 mod shape;
 mod snapshot;
@@ -42,13 +43,13 @@ mod usage;
 mod view;
 
 pub use access::{Revocations, TOKEN, Visibility, token_id, token_identity};
-pub use apply::{Given, Interrupted, NAME_TAKEN, name_of, request_of};
+pub use apply::{Given, Interrupted, NAME_TAKEN, SLOT_AHEAD_MS, check_schedule_name, name_of, request_of};
 pub use check::Violation;
 pub use explain::Pool;
 pub use gangs::GangReservation;
 pub use history::{Archive, Detail, Segment, Segments};
 pub use job::Tombstone;
-pub use outbox::{Outbox, Unsent};
+pub use outbox::{Notice, Outbox, Unsent};
 pub use outcome::{Applied, Decided, End, Event, Outcome, SessionEnd, Verdict};
 pub use owners::{Holdings, share};
 pub use plan::{
@@ -60,6 +61,7 @@ pub use rejection::{Code, Rejection};
 pub use requests::Note;
 pub use requirements::QUEUE_LABEL;
 pub use rules::{Feature, NEWEST_RULES, OLDEST_RULES};
+pub use schedules::ScheduleOutcome;
 pub use snapshot::Malformed;
 pub use state::State;
 pub use view::{

@@ -1,4 +1,5 @@
-//! The outbox: ends of jobs and tasks that have not been sent to the outside yet (`docs/operate/events.md`).
+//! The outbox: ends of jobs and tasks, and slots without a run, that have not been sent to the outside yet
+//! (`docs/operate/events.md`).
 //!
 //! An end enters with the entry that causes it and leaves with a later entry that confirms it as sent, so every leader
 //! continues where the last one stopped. Only numbers are kept: the sender reads the rest from the job, which is free to
@@ -30,13 +31,33 @@ pub struct Unsent {
     pub task: Option<u32>,
 }
 
+/// An item of the outbox.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Notice {
+    /// A job or a task has ended.
+    End(Unsent),
+    /// A slot of a schedule got no run.
+    Slot {
+        /// The schedule's id.
+        schedule: u64,
+        /// The number of the slot's record among the schedule's runs.
+        run: u32,
+    },
+}
+
+impl From<Unsent> for Notice {
+    fn from(end: Unsent) -> Self {
+        Self::End(end)
+    }
+}
+
 /// Ends in the order of the log. Each has a position, counted from 0 over the grid's whole life.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Outbox {
     open: bool,
     first: u64,
     /// The ends, each with the owner against whose share it counts; ends from rules 6 have none.
-    ends: Vector<(Unsent, Option<Arc<str>>)>,
+    ends: Vector<(Notice, Option<Arc<str>>)>,
     /// Derived: how many of `ends` each owner has.
     shares: OrdMap<Arc<str>, usize>,
     dropped: u64,
@@ -71,7 +92,7 @@ impl Outbox {
     }
 
     /// The ends that wait from this position on, each with its position.
-    pub fn since(&self, position: u64) -> impl Iterator<Item = (u64, Unsent)> + '_ {
+    pub fn since(&self, position: u64) -> impl Iterator<Item = (u64, Notice)> + '_ {
         let positions = position.max(self.first)..self.first + self.waiting();
         positions.map(|position| (position, self.ends[(position - self.first) as usize].0))
     }
@@ -94,15 +115,21 @@ impl Outbox {
 
     /// Takes `count` ends while fewer than `most` wait and their owner has no more than remains free. Those without room are
     /// counted and never iterated.
-    fn add(&mut self, owner: Option<&Arc<str>>, ends: impl Iterator<Item = Unsent>, count: usize, most: usize) {
+    fn add(
+        &mut self,
+        owner: Option<&Arc<str>>,
+        ends: impl Iterator<Item = impl Into<Notice>>,
+        count: usize,
+        most: usize,
+    ) {
         let free = most.saturating_sub(self.ends.len());
         let room = owner.map_or(free, |owner| free.saturating_sub(self.shares.get(owner).copied().unwrap_or(0)) / 2);
         let taken = count.min(room);
-        ends.take(taken).for_each(|end| self.push(end, owner));
+        ends.take(taken).for_each(|end| self.push(end.into(), owner));
         self.dropped = self.dropped.saturating_add((count - taken) as u64);
     }
 
-    fn push(&mut self, end: Unsent, owner: Option<&Arc<str>>) {
+    fn push(&mut self, end: Notice, owner: Option<&Arc<str>>) {
         if let Some(owner) = owner {
             *self.shares.entry(owner.clone()).or_default() += 1;
         }
@@ -127,8 +154,15 @@ impl Outbox {
                 StateOutbox { open: self.open, first: self.first, dropped: self.dropped, ..StateOutbox::default() };
             let mut numbers = BTreeMap::new();
             for (end, owner) in ends.by_ref().take(ENDS_IN_A_PIECE) {
-                piece.jobs.push(end.job);
-                piece.tasks.push(end.task.map_or(0, |ordinal| ordinal + 1));
+                let (job, task) = match *end {
+                    Notice::End(end) => (end.job, end.task.map_or(0, |ordinal| ordinal + 1)),
+                    Notice::Slot { schedule, run } => {
+                        piece.slots.push(piece.jobs.len() as u32);
+                        (schedule, run)
+                    }
+                };
+                piece.jobs.push(job);
+                piece.tasks.push(task);
                 piece.owner_numbers.push(owner.as_deref().map_or(0, |owner| {
                     *numbers.entry(owner).or_insert_with(|| {
                         piece.owners.push(owner.to_owned());
@@ -150,9 +184,14 @@ impl Outbox {
         (self.open, self.first, self.dropped) = (piece.open, piece.first, piece.dropped);
         let owners: Vec<Arc<str>> = piece.owners.into_iter().map(Arc::from).collect();
         let mut numbers = piece.owner_numbers.into_iter();
-        for (job, task) in piece.jobs.into_iter().zip(piece.tasks) {
+        let mut slots = piece.slots.into_iter().peekable();
+        for ((job, task), position) in piece.jobs.into_iter().zip(piece.tasks).zip(0..) {
             let owner = numbers.next().and_then(|number| owners.get(number.checked_sub(1)? as usize));
-            self.push(Unsent { job, task: task.checked_sub(1) }, owner);
+            let notice = match slots.next_if_eq(&position) {
+                Some(_) => Notice::Slot { schedule: job, run: task },
+                None => Notice::End(Unsent { job, task: task.checked_sub(1) }),
+            };
+            self.push(notice, owner);
         }
         Ok(())
     }
@@ -177,6 +216,13 @@ impl State {
         if self.outbox.open {
             let owner = self.jobs.get(id).filter(|_| self.shares_outbox()).map(|job| &job.terms.owner);
             self.outbox.add(owner, std::iter::once(Unsent { job: id, task: None }), 1, limits::UNSENT_ENDS);
+        }
+    }
+
+    pub(crate) fn post_skipped_slot(&mut self, schedule: u64, run: u32) {
+        if self.outbox.open {
+            let owner = self.schedule_by_id(schedule).map(|schedule| self.indexes.owner(&schedule.owner));
+            self.outbox.add(owner.as_ref(), std::iter::once(Notice::Slot { schedule, run }), 1, limits::UNSENT_ENDS);
         }
     }
 

@@ -8,7 +8,7 @@ use proto::{
     v1::{RoleBinding, SecretGrant},
 };
 
-use crate::{Code, Outcome, Rejection, limits};
+use crate::{Code, Outcome, Rejection, ScheduleOutcome, limits};
 
 /// BLAKE3 of owner and id, cut to 16 bytes: a collision is out of the question.
 pub(crate) type Key = [u8; 16];
@@ -51,6 +51,7 @@ pub(crate) enum Answer {
     Revocation(Arc<str>),
     Secret(Box<SecretGrant>),
     Pool(Arc<str>),
+    Schedule { id: u64, run: u32 },
 }
 
 /// The reason why a cancel stopped nothing, or not all.
@@ -103,6 +104,7 @@ impl Answer {
             Outcome::Role(binding) => Self::Role(Box::new(binding.clone())),
             Outcome::Revocation(subject) => Self::Revocation(subject.as_str().into()),
             Outcome::Pool(name) => Self::Pool(name.as_str().into()),
+            Outcome::Schedule(outcome) => Self::Schedule { id: outcome.id, run: outcome.run },
             Outcome::Secret(grant) => Self::Secret(Box::new(grant.clone())),
             Outcome::Blob(_)
             | Outcome::Session(_)
@@ -127,6 +129,9 @@ impl Answer {
             Self::Role(binding) => Outcome::Role(RoleBinding::clone(binding)),
             Self::Revocation(subject) => Outcome::Revocation(subject.to_string()),
             Self::Pool(name) => Outcome::Pool(name.to_string()),
+            Self::Schedule { id, run } => {
+                Outcome::Schedule(ScheduleOutcome { id: *id, run: *run, ..ScheduleOutcome::default() })
+            }
             Self::Secret(grant) => Outcome::Secret(SecretGrant::clone(grant)),
         }
     }

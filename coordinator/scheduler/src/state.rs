@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use imbl::{OrdMap, Vector};
+use imbl::{OrdMap, OrdSet, Vector};
 use proto::internal::{Command, Entry, command};
 
 use crate::{
@@ -21,6 +21,7 @@ use crate::{
     queue::{self, Queue},
     requests::Requests,
     rules::OLDEST_RULES,
+    schedules::Schedules,
     session::Session,
     streams::Streams,
 };
@@ -60,6 +61,9 @@ pub struct State {
     pub(crate) blobs: Blobs,
     pub(crate) history: History,
     pub(crate) outbox: Outbox,
+    pub(crate) schedules: Schedules,
+    /// Derived: the unfinished jobs that wait for a start time, as wall-clock time and job.
+    pub(crate) delays: OrdSet<(i64, u64)>,
     pub(crate) indexes: Indexes,
 }
 
@@ -91,6 +95,8 @@ impl State {
             blobs: Blobs::default(),
             history: History::default(),
             outbox: Outbox::default(),
+            schedules: Schedules::default(),
+            delays: OrdSet::new(),
             indexes: Indexes::default(),
         }
     }
@@ -134,7 +140,7 @@ impl State {
         self.time_ms
     }
 
-    /// The leader's wall clock at the last entry, in milliseconds since the Unix epoch; for display only.
+    /// The leader's wall clock at the last entry, in milliseconds since the Unix epoch.
     pub fn wall_ms(&self) -> i64 {
         self.wall_ms
     }

@@ -14,6 +14,8 @@ mod gangs;
 mod line;
 #[path = "transcripts/render.rs"]
 mod render;
+#[path = "transcripts/schedules.rs"]
+mod schedules;
 #[path = "transcripts/world.rs"]
 mod world;
 

@@ -231,6 +231,7 @@ impl Step<'_> {
         let name = token.map(|token| token.name.clone()).unwrap_or_default();
         let until_ms = self.state.time_ms + limits::LONGEST_CERTIFICATE_MS;
         self.revoke(&format!("{TOKEN}{}", revoke.id), until_ms, name);
+        self.pause_revoked_schedules();
         Outcome::Token(revoke.id.clone())
     }
 
@@ -276,6 +277,7 @@ impl Step<'_> {
             }
         } else {
             self.revoke(&set.subject, 0, String::new());
+            self.pause_revoked_schedules();
         }
         Outcome::Revocation(set.subject.clone())
     }

@@ -99,7 +99,8 @@ impl Step<'_> {
         let met: Vec<bool> = bearings.iter().map(|bearing| *bearing == DependencyState::Met).collect();
         let changed = job.after().iter().zip(&met).any(|(edge, met)| edge.met != *met);
         let impossible = bearings.iter().position(|bearing| *bearing == DependencyState::Impossible);
-        let released = job.after().iter().zip(&met).all(|(edge, met)| *met || edge.is_by_task());
+        let released =
+            job.not_before_ms().is_none() && job.after().iter().zip(&met).all(|(edge, met)| *met || edge.is_by_task());
         if !(changed || released || impossible.is_some()) {
             return;
         }

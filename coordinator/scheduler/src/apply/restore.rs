@@ -75,6 +75,7 @@ impl State {
             step.fail_rest(id, Cause::WorkerLost, reason.to_owned());
             step.settle();
         }
+        step.pause_all_schedules();
         drop(step.finish());
         let last = self.given();
         let unused = JOBS + silent_s.saturating_mul(JOBS_A_SECOND).min(MOST_JOBS);

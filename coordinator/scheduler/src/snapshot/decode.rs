@@ -105,6 +105,7 @@ impl Reader {
             Piece::Segments(segments) => self.segments(segments),
             Piece::Gone(gone) => self.gone(gone),
             Piece::Outbox(outbox) => self.state.outbox.read(outbox),
+            Piece::Schedules(schedules) => self.state.read_schedules(schedules),
             Piece::Jobs(jobs) => self.jobs(jobs),
             Piece::Tasks(tasks) => self.tasks(tasks),
             Piece::End(end) => {
@@ -261,6 +262,7 @@ impl Reader {
                 StoredAnswer::Token(id) => Answer::Token(id.into()),
                 StoredAnswer::Role(binding) => Answer::Role(Box::new(binding)),
                 StoredAnswer::Pool(name) => Answer::Pool(name.into()),
+                StoredAnswer::Schedule(schedule) => Answer::Schedule { id: schedule.id, run: schedule.run },
                 StoredAnswer::Secret(grant) => Answer::Secret(Box::new(grant)),
                 StoredAnswer::Revocation(subject) => Answer::Revocation(subject.into()),
             };
@@ -346,7 +348,7 @@ impl Reader {
         if !self.ended {
             return Err(Malformed("its end is missing"));
         }
-        let State { jobs, sessions, queues, blobs, licenses, indexes, .. } = &mut self.state;
+        let State { jobs, sessions, queues, blobs, licenses, indexes, delays, .. } = &mut self.state;
         let mut gone = self.gone.into_iter().peekable();
         let mut pass = |jobs: &mut Jobs| {
             while let Some((_, count, left)) = gone.next_if(|(first, ..)| *first == jobs.len() + 1) {
@@ -374,6 +376,7 @@ impl Reader {
             let (ready, open) = (job.ready(), !job.ended());
             indexes.set_ready(id, &mut job, ready);
             indexes.set_open(id, &mut job, open);
+            delays.extend(job.not_before_ms().filter(|_| open).map(|time_ms| (time_ms, id)));
             let counts = job.counts;
             indexes.set_deadlines(id, &mut job);
             job.indexed.queued = counts.queued();

@@ -30,7 +30,8 @@ impl State {
         let before = [Piece::Header(self.header())].into_iter();
         let before = before.chain(self.session_pieces()).chain(self.request_pieces()).chain(self.stream_pieces());
         let before = before.chain(self.blob_pieces()).chain(self.segment_pieces()).chain(self.gone_pieces());
-        let before = before.chain(self.outbox.pieces().map(Piece::Outbox));
+        let before =
+            before.chain(self.outbox.pieces().map(Piece::Outbox)).chain(self.schedules.pieces().map(Piece::Schedules));
         let jobs = self.jobs.by_shard().flat_map(|shard| {
             let pieces = job_pieces(&shard);
             pieces.into_iter().chain(shard.into_iter().flat_map(|(id, job)| task_pieces(id, job)))
@@ -214,6 +215,7 @@ fn answer_of(answer: &Answer) -> state_requests::stored::Answer {
         Answer::Token(id) => Out::Token(id.to_string()),
         Answer::Role(binding) => Out::Role(binding.as_ref().clone()),
         Answer::Pool(name) => Out::Pool(name.to_string()),
+        Answer::Schedule { id, run } => Out::Schedule(state_requests::ScheduleAnswer { id: *id, run: *run }),
         Answer::Secret(grant) => Out::Secret(grant.as_ref().clone()),
         Answer::Revocation(subject) => Out::Revocation(subject.to_string()),
     }
@@ -325,6 +327,7 @@ fn extra_of(extra: &Extra) -> state_jobs::Extra {
         stopped_ms: extra.stopped_ms,
         stopped_cause: extra.stopped_cause as i32,
         released_ms: extra.released_ms,
+        not_before_ms: extra.not_before_ms,
         fired_limits: u32::from(extra.fired[0]) | u32::from(extra.fired[1]) << 1,
         cost_nanos: extra.cost_nanos,
         reused_tasks: extra.reused_tasks,

@@ -97,6 +97,7 @@ fn read_extra(extra: state_jobs::Extra) -> Result<Extra, Malformed> {
         stopped_ms: extra.stopped_ms,
         stopped_cause: Cause::try_from(extra.stopped_cause).unwrap_or_default(),
         released_ms: extra.released_ms,
+        not_before_ms: extra.not_before_ms,
         armed: [None; 3],
         gang: extra.gang.map(Gang::decode),
         keys: Default::default(),

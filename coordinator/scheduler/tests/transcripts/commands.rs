@@ -133,7 +133,7 @@ fn item(text: &str) -> stream_jobs::Item {
 const SPECIAL: [&str; 12] =
     ["id", "owner", "array", "tasks", "codes", "backoff", "parent", "retry-on", "alt", "need", "not", "prefer"];
 
-fn submission(text: &str) -> JobSubmission {
+pub fn submission(text: &str) -> JobSubmission {
     let line = Line::new(text);
     let ranges = match (line.get("array"), line.number("tasks")) {
         (Some(array), _) => spans(array),
@@ -156,7 +156,9 @@ fn submission(text: &str) -> JobSubmission {
     }
     let mut words = vec!["cpu=1"];
     words.extend(line.get("nodes").map(|_| "ready-time=30m"));
-    words.extend(line.without(&SPECIAL).into_iter().filter(|word| !word.starts_with("after")));
+    words.extend(
+        line.without(&SPECIAL).into_iter().filter(|word| !word.starts_with("after") && !word.starts_with("at=")),
+    );
     let mut plain: JobSubmission = fields::message("millgrid.internal.v1.JobSubmission", &words);
     if let Some((low, high)) = line.get("backoff").map(|span| span.split_once("..").unwrap()) {
         (plain.min_backoff_ms, plain.max_backoff_ms) = (milliseconds(low), milliseconds(high));
@@ -170,6 +172,7 @@ fn submission(text: &str) -> JobSubmission {
         alternatives: line.get("alt").map_or_else(Vec::new, |all| all.split('+').map(alternative).collect()),
         constraints: ["need", "not", "prefer"].into_iter().flat_map(|kind| constraints(&line, kind)).collect(),
         after,
+        not_before_ms: line.get("at").map(crate::schedules::wall_ms),
         ..plain
     }
 }

@@ -73,6 +73,7 @@ fn outcome_text(outcome: &Outcome) -> Option<String> {
         Outcome::Role(binding) => role(binding),
         Outcome::Revocation(subject) => format!("`{subject}`"),
         Outcome::Secret(grant) => secret(grant),
+        Outcome::Schedule(outcome) => crate::schedules::outcome(outcome),
         Outcome::Pool(name) => format!("pool {name}"),
         Outcome::FairShare(half_life_ms) => format!("half-life {half_life_ms} ms"),
         Outcome::History => return None,

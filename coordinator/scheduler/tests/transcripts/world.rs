@@ -13,16 +13,16 @@ use proto::{
         QueueUse, Report, ReportItem, Returned, Started, report_item::Item,
     },
 };
-use scheduler::{Archive, Cursor, Detail, Event, Holdings, Pool, State, plan};
+use scheduler::{Archive, Cursor, Detail, Event, Given, Holdings, Notice, Pool, State, Unsent, plan};
 
 use crate::{
     commands,
     line::{Line, milliseconds, positions},
-    render,
+    render, schedules,
 };
 
 /// Wall clock at log time 0.
-const EPOCH_MS: i64 = 1_700_000_000_000;
+pub const EPOCH_MS: i64 = 1_700_000_000_000;
 
 pub struct World {
     state: State,
@@ -64,7 +64,11 @@ impl World {
             "plan" => self.plan(&line),
             "ready" | "start" | "end" | "return" | "published" | "publish-failed" => Some(self.report(&line)),
             "history" if text == "history" => None,
-            _ => commands::read(text, &self.state),
+            "restore" => {
+                self.state.begin_anew(EPOCH_MS + time_ms as i64, Given::default());
+                None
+            }
+            _ => schedules::command(text, &self.state).or_else(|| commands::read(text, &self.state)),
         };
         let result = match command {
             Some(command) => self.apply(command),
@@ -276,12 +280,15 @@ impl World {
             }
             "outputs" => render::published(state.published(job, ordinal.unwrap_or(0))),
             "unsent" => {
-                let ends = state.outbox().since(0).map(|(position, end)| match end.task {
-                    Some(task) => format!("{position}: task {}/{task}", end.job),
-                    None => format!("{position}: job {}", end.job),
+                let ends = state.outbox().since(0).map(|(position, notice)| match notice {
+                    Notice::End(Unsent { job, task: Some(task) }) => format!("{position}: task {job}/{task}"),
+                    Notice::End(Unsent { job, task: None }) => format!("{position}: job {job}"),
+                    Notice::Slot { schedule, run } => format!("{position}: run {run} of schedule {schedule}"),
                 });
                 format!("[{}]", ends.collect::<Vec<_>>().join(", "))
             }
+            "runs" => schedules::runs(&state, line),
+            "restore" => "ok".to_owned(),
             "timer" => format!("{:?}", state.next_timer_ms()),
             verb => panic!("unknown verb: {verb}"),
         }

@@ -41,7 +41,11 @@ impl World {
         }
         let ends: Vec<_> = process.core.state().outbox().since(0).take(20).collect();
         let Some(&(last, _)) = ends.last() else { return };
-        ends.into_iter().for_each(|(position, end)| self.oracle.sent(position, end, &mut self.figures));
+        for (position, notice) in ends {
+            if let scheduler::Notice::End(end) = notice {
+                self.oracle.sent(position, end, &mut self.figures);
+            }
+        }
         self.members[member].tell_core(Input::EndsSent { position: last + 1 }, self.now_us);
     }
 }

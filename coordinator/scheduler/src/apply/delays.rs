@@ -1,0 +1,45 @@
+//! Delayed starts. A job's start time counts as one more dependency, which is met when the leader says so: the rules
+//! read no clock.
+
+use proto::{
+    internal::EndDelays,
+    v1::{Reason, WaitReason},
+};
+
+use super::Step;
+use crate::{Outcome, State, job::Job, limits, view::timestamp};
+
+impl Job {
+    /// The wall-clock time that the job still waits for.
+    pub(crate) fn not_before_ms(&self) -> Option<i64> {
+        self.extra.as_deref().and_then(|extra| extra.not_before_ms)
+    }
+
+    /// The explanation of a start time that has not come.
+    pub(crate) fn reason_of_delay(&self) -> Option<Reason> {
+        let detail = format!("it doesn't start before {}", timestamp(self.not_before_ms()?));
+        Some(Reason { reason: WaitReason::NotBefore.into(), detail, ..Reason::default() })
+    }
+}
+
+impl State {
+    /// The earliest start time that an unfinished job waits for, in milliseconds since the Unix epoch.
+    pub fn next_delay_ms(&self) -> Option<i64> {
+        self.delays.get_min().map(|(time_ms, _)| *time_ms)
+    }
+}
+
+impl Step<'_> {
+    pub fn end_delays(&mut self, end: &EndDelays) -> Outcome {
+        let due = self.state.delays.iter().take_while(|(time_ms, _)| *time_ms <= end.until_ms);
+        // Further jobs stay due, and the leader proposes the next command at once.
+        let due: Vec<(i64, u64)> = due.take(limits::DUE_IN_A_TICK as usize).copied().collect();
+        for &(time_ms, id) in &due {
+            self.state.delays.remove(&(time_ms, id));
+            self.state.jobs.get_mut(id).expect("a delay is of a job").extra_mut().not_before_ms = None;
+            self.touch(id);
+            self.weigh_dependencies(id);
+        }
+        Outcome::Count(due.len() as u32)
+    }
+}
