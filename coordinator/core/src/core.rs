@@ -41,6 +41,7 @@ use crate::{
     pools::Pools,
     raft::{consistency::Marks, proposals::Waiter, reads::Reader, snapshots::Snapshots},
     refusal,
+    schedules::Schedules,
     settings::Settings,
     summary::Reading,
     watches::Watches,
@@ -69,6 +70,7 @@ pub struct Core {
     streams: Streams,
     paces: Paces,
     pools: Pools,
+    schedules: Schedules,
     specs: Specs,
     planning: Planning,
     marks: Marks,
@@ -99,6 +101,10 @@ const LEADERS_TURNS: &[fn(&mut Core)] = &[
     Core::plan,
     |core| core.pools.tick(&mut core.context, core.sessions.heard(), core.planning.has_just_granted()),
     Core::fire_timers,
+    |core| {
+        let allows_writes = core.write_gate.is_open(&core.context);
+        core.schedules.lead(&mut core.context, &core.marks, allows_writes);
+    },
     |core| core.marks.propose(&mut core.context),
     |core| core.history.tick(&mut core.context),
     |core| core.sent.tick(&mut core.context),
@@ -108,13 +114,18 @@ const LEADERS_TURNS: &[fn(&mut Core)] = &[
     Core::tick_member,
 ];
 
-const FOLLOWERS_TURNS: &[fn(&mut Core)] =
-    &[Core::answer_ready, |core| core.context.tick_followers_reads(), Core::tick_member];
+const FOLLOWERS_TURNS: &[fn(&mut Core)] = &[
+    Core::answer_ready,
+    |core| core.context.tick_followers_reads(),
+    |core| core.schedules.follow(&core.context),
+    Core::tick_member,
+];
 
 impl Core {
     /// A core that follows, with everything up to `index` in `state`.
     pub fn new(settings: Settings, index: u64, state: State) -> Self {
         let mut core = Self {
+            schedules: Schedules::new(&state),
             context: Context::new(settings, index, state),
             parked: VecDeque::new(),
             write_gate: WriteGate::default(),
@@ -176,6 +187,7 @@ impl Core {
             snapshots: self.stored_snapshots,
             split: u64::from(self.is_split()),
             pool_stuck_ms: self.pools.needs().stuck_ms(self.context.now_ms()),
+            schedules: self.schedules.metrics(&self.context),
             ..self.context.figures()
         }
     }
@@ -190,7 +202,7 @@ impl Core {
         self.context.calls().len().saturating_sub(self.sessions.streams() + self.streams.len() + self.watches.len())
     }
 
-    /// Handles one input. `now_ms` is CLOCK_BOOTTIME, `wall_ms` the wall clock, for people alone.
+    /// Handles one input. `now_ms` is CLOCK_BOOTTIME, `wall_ms` the wall clock.
     pub fn step(&mut self, input: Input, now_ms: u64, wall_ms: i64) {
         self.context.set_time(now_ms, wall_ms);
         self.context.begin(Work::Upkeep);
@@ -239,6 +251,7 @@ impl Core {
             Input::Reported(report) => self.reported(&report),
             Input::Fleet(done) => self.pools.done(&mut self.context, done),
             Input::PoolsDeclared(declarations) => self.pools.declare(declarations),
+            Input::Calendar { ticket, answer } => self.schedules.answered(&mut self.context, ticket, answer),
             Input::Tick => {}
         }
         self.forget_ended();
@@ -313,6 +326,7 @@ impl Core {
         if audit::is_of_people(&entry.commands) {
             self.context.emit(Effect::Audit(audit::read(index, entry, &applied.outcomes)));
         }
+        self.schedules.applied(entry, &applied);
         self.history.store_segments(&mut self.context, &applied.events);
         self.watches.note(index, &applied.events, self.context.state(), self.context.now_ms());
         if self.leads() {
@@ -388,6 +402,7 @@ impl Core {
         match waiter {
             Waiter::Nobody | Waiter::Expiry(_) | Waiter::Reclaim(_) => {}
             Waiter::Plan => self.planning.settled(),
+            Waiter::Timetable(id) => self.schedules.settled(id),
             Waiter::Upkeep => self.history.upkeep_ended(self.context.now_ms(), false),
             Waiter::Exec(call) => match outcome {
                 Ok(_) => self.execs.send(&mut self.context, call),
@@ -409,6 +424,9 @@ impl Core {
                 self.sessions.silence_cleared(&mut self.context, call, session, nonce);
             }
             Waiter::Write(call) | Waiter::Jobs(call) | Waiter::Removal(call) | Waiter::Mark(call) => match outcome {
+                Ok(Outcome::Schedule(outcome)) if matches!(waiter, Waiter::Write(_)) => {
+                    self.schedules.answer_write(&mut self.context, call, &outcome);
+                }
                 Ok(outcome) => self.parts().answer_write(call, waiter, outcome),
                 // The submit's parts were lost in a change of leader: the client sends the whole submit again.
                 Err(rejection) if rejection.reason == "PART_NOT_FOUND" => {
@@ -425,6 +443,7 @@ impl Core {
             Waiter::Nobody | Waiter::Renewal { .. } => {}
             Waiter::Expiry(session) => self.sessions.expiry_lost(session),
             Waiter::Reclaim(session) => self.sessions.reclaim_lost(session),
+            Waiter::Timetable(id) => self.schedules.settled(id),
             Waiter::Plan => self.planning.dropped(self.context.now_ms()),
             Waiter::Upkeep => self.history.upkeep_ended(self.context.now_ms(), true),
             Waiter::Write(call) | Waiter::Jobs(call) | Waiter::Removal(call) | Waiter::Mark(call)
@@ -448,6 +467,7 @@ impl Core {
     }
 
     fn restored(&mut self, index: u64, state: State) {
+        self.schedules.restored(&state);
         self.context.restore(index, state);
         self.watches = Watches::beginning(index);
         self.specs = Specs::default();
@@ -505,6 +525,7 @@ impl Core {
         self.execs = Execs::default();
         self.progress = Progress::default();
         self.pools = Pools::default();
+        self.schedules.resign();
         self.planning.begin_anew();
     }
 
@@ -551,6 +572,7 @@ impl Core {
             paces,
             pools,
             progress,
+            schedules,
             ..
         } = self;
         Parts {
@@ -567,6 +589,7 @@ impl Core {
             paces,
             pools,
             progress,
+            schedules,
         }
     }
 

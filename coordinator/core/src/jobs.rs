@@ -2,6 +2,7 @@
 
 pub(crate) mod answers;
 pub(crate) mod archives;
+pub(crate) mod delay;
 pub(crate) mod inputs;
 pub(crate) mod insights;
 pub(crate) mod logs;

@@ -8,6 +8,7 @@
 //!
 //! *Invariant*: state changes by committed entries alone; everything else here is soft and dies with leadership.
 
+pub mod calendar;
 pub mod limits;
 pub mod refusal;
 pub mod series;
@@ -21,6 +22,7 @@ mod messages;
 mod observer;
 mod pools;
 mod raft;
+mod schedules;
 mod settings;
 mod summary;
 mod watches;
@@ -35,7 +37,7 @@ pub use auth::folders;
 pub use calls::share;
 pub use core::{Core, allows, answered_anywhere, roles_of};
 pub use jobs::archives::is_pinned as is_archive_pinned;
-pub use messages::{Audited, CallId, Effect, FailedAttempts, Input, Metrics};
+pub use messages::{Audited, CallId, Effect, FailedAttempts, Input, Metrics, ScheduleMetrics};
 pub use observer::Work;
 pub use settings::Settings;
 pub use summary::{Question, Reading, Summary};

@@ -9,11 +9,14 @@ use proto::{
 };
 use scheduler::{Archive, Backlog, Segment, Segments, State};
 
-use crate::pools::{
-    declarations::PoolDeclarations,
-    fleet::{FleetDone, FleetOrder},
+use crate::{
+    calendar,
+    pools::{
+        declarations::PoolDeclarations,
+        fleet::{FleetDone, FleetOrder},
+    },
+    summary::Summary,
 };
-use crate::summary::Summary;
 
 /// One call of a client or worker, unary or streaming, wherever it entered the grid. Its server draws the number; no
 /// number is used twice in the life of a process.
@@ -71,6 +74,8 @@ pub enum Input {
     Fleet(Vec<FleetDone>),
     /// The pools that are declared outside the grid.
     PoolsDeclared(PoolDeclarations),
+    /// The answer to [`Effect::AskCalendar`].
+    Calendar { ticket: u64, answer: calendar::Answer },
     /// Another member's status report; the server has authenticated the sender.
     Reported(Box<MemberReport>),
     /// Time has passed; at least every 50 ms.
@@ -107,6 +112,8 @@ pub enum Effect {
     Report(MemberReport),
     /// Make one call of the fleet: these orders differ only in their machines. They may be repeated and must be idempotent.
     Fleet(Vec<FleetOrder>),
+    /// Evaluate this question with [`calendar::answer`], in the background. Answers may come in any order.
+    AskCalendar { ticket: u64, question: calendar::Question },
     /// The rules refuse a pool's declaration: a human must look.
     DeclarationRefused { pool: String, reason: String },
     /// Append these records to the audit trail.
@@ -171,6 +178,22 @@ pub struct Metrics {
     /// The time since the submit of the oldest job with a task that is ready to start; 0 if there is none. It is
     /// measured once a second.
     pub oldest_wait_ms: u64,
+    pub schedules: ScheduleMetrics,
+}
+
+/// The metrics of schedules.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ScheduleMetrics {
+    /// The number of schedules.
+    pub schedules: u64,
+    /// Runs that were started by the entries that this process has applied.
+    pub runs: u64,
+    /// Slots that these entries left without a run. Missed slots in a row count as one.
+    pub skipped_slots: u64,
+    /// At a leader: schedules that are not paused and can't fire.
+    pub stalled: u64,
+    /// 1 while this member wouldn't fire a slot or end a delay, because the members' clocks differ or have jumped.
+    pub clock_untrusted: u64,
 }
 
 /// Counts of failed attempts, by cause.

@@ -133,6 +133,7 @@ impl Leader {
             | Effect::ReadHistory { .. }
             | Effect::Summarize { .. }
             | Effect::DeclarationRefused { .. }
+            | Effect::AskCalendar { .. }
             | Effect::Audit(_)
             | Effect::Report(_)
             | Effect::Split { .. } => {}

@@ -1,7 +1,8 @@
-//! The dedicated threads, which must never wait for the network: replica, log, core, snapshots, digests and the
-//! history.
+//! The dedicated threads, which must never wait for the network: replica, log, core, snapshots, digests, the
+//! calendar and the history.
 
 pub(crate) mod activity;
+pub mod calendar;
 pub mod core;
 pub mod digests;
 pub mod history;

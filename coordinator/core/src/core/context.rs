@@ -133,9 +133,14 @@ impl Context {
         }
     }
 
-    /// The wall clock time, for display only.
+    /// The wall clock time that entries are stamped with. One wrong clock may decide it, so nothing fires by it.
     pub(crate) fn wall_ms(&self) -> i64 {
         self.wall.at(self.now_ms)
+    }
+
+    /// The wall clock time that a majority of the voters agree on, if there is one.
+    pub(crate) fn agreed_wall_ms(&self) -> Option<i64> {
+        self.wall.agreed_at(self.now_ms, self.settings.member, &self.settings.members)
     }
 
     /// The reading of this machine's wall clock, which may be wrong.

@@ -75,6 +75,8 @@ pub(super) fn answer(
             Some(pool) => Response::Pool(needs.view(pool)),
             None => Response::DeletePool(v1::DeletePoolResponse {}),
         }),
+        // The answers of other writes to schedules come from the part `Schedules`.
+        Outcome::Schedule(_) => Some(Response::DeleteSchedule(v1::DeleteScheduleResponse {})),
         Outcome::Secret(grant) => Some(Response::Secret(grant)),
         Outcome::Revocation(subject) => {
             let lifted = v1::Revocation { subject: subject.clone(), create_time: None };

@@ -26,6 +26,7 @@ use crate::{
     pools::Pools,
     raft::{consistency::Marks, proposals::Waiter, reads::Reader},
     refusal,
+    schedules::{self, Schedules},
     watches::{self, Watches},
     workers::{execs::Execs, grants::Specs, sessions::Sessions, task_calls, worker_calls},
 };
@@ -83,6 +84,7 @@ pub(super) struct Parts<'a> {
     pub paces: &'a mut Paces,
     pub pools: &'a mut Pools,
     pub progress: &'a mut Progress,
+    pub schedules: &'a mut Schedules,
 }
 
 /// The kind of a call, which decides when and by which coordinator it is handled.
@@ -186,7 +188,7 @@ macro_rules! calls {
 }
 
 calls! {
-    parts: context specs sessions history marks inputs execs logs watches streams paces pools progress;
+    parts: context specs sessions history marks inputs execs logs watches streams paces pools progress schedules;
     who asks: asker;
 
     SubmitJob(asked)      Submitters Write Permission::submit(asked.spec.as_deref()) =>
@@ -234,6 +236,17 @@ calls! {
     GetFlow(asked)        Viewers Read Permission::see(asked.job_id) => insights::flow(context, history, &asker, &asked);
     // Only the leader knows how many machines a pool needs.
     GetSeries(asked)      Clients LeaderRead Permission::AnyRole => insights::series(context, pools.needs(), &asker, &asked);
+
+    // `schedules::check_rights` keeps tasks out, and other owners who are not operators.
+    SetSchedule(asked)    Submitters Write Permission::submit(&asked.specs) => schedules.set(context, marks, asker, asked);
+    GetSchedule(asked)    Clients LeaderRead Permission::AnyRole => schedules.get(context, &asker, asked);
+    ListSchedules(asked)  Clients LeaderRead Permission::AnyRole => schedules.list(context, &asker, &asked);
+    PauseSchedule(asked)  Clients Write Permission::AnyRole => schedules::pause(&asker, asked);
+    ResumeSchedule(asked) AnySubmitter Write Permission::SubmitSomewhere => schedules::resume(&asker, asked);
+    RunSchedule(asked)    AnySubmitter Write Permission::SubmitSomewhere => schedules.run(context, marks, asker, asked);
+    BackfillSchedule(asked) AnySubmitter Write Permission::SubmitSomewhere =>
+        schedules.backfill(context, marks, asker, asked);
+    DeleteSchedule(asked) Clients Write Permission::AnyRole => schedules::delete(context, &asker, asked);
 
     GetQueue(asked)       Clients Read Permission::AnyRole => queries::get_queue(context, &asker, &asked);
     ListQueues(_)         Clients Read Permission::AnyRole => queries::list_queues(context);
@@ -411,7 +424,8 @@ impl Parts<'_> {
 
     /// Refuses what the caller may not do, and notes the refusal in the log.
     fn check_rights(&mut self, asker: &Asker, request: &Request) -> Result<(), Refusal> {
-        let Err(refused) = self.check_roles(asker, request).and_then(|()| self.check_jobs(asker, request)) else {
+        let checked = self.check_roles(asker, request).and_then(|()| self.check_jobs(asker, request));
+        let Err(refused) = checked.and_then(|()| schedules::check_rights(self.context.state(), asker, request)) else {
             return last_admin::check(self.context.state(), &asker.caller, request);
         };
         if refused.code == refusal::Code::PermissionDenied as i32 {
@@ -444,6 +458,7 @@ impl Parts<'_> {
             Request::SubmitJob(asked) => asked.spec.as_deref().map_or(&[][..], std::slice::from_ref),
             Request::SubmitJobs(asked) => &asked.specs,
             Request::PlanJobs(asked) => &asked.specs,
+            Request::SetSchedule(asked) => &asked.specs,
             _ => &[],
         };
         // A request with more jobs is refused for their number.

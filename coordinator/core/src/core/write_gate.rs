@@ -35,12 +35,16 @@ impl WriteGate {
         self.until_ms = until_ms;
     }
 
+    pub(super) fn is_open(&self, context: &Context) -> bool {
+        context.now_ms() < self.until_ms
+    }
+
     /// Whether the leader may handle this call. A call that it may not handle has been refused.
     pub(super) fn admit(&mut self, context: &mut Context, call: CallId, request: &Request) -> bool {
         if !is_users_write(request) {
             return true;
         }
-        let is_open = context.now_ms() < self.until_ms;
+        let is_open = self.is_open(context);
         if !is_open {
             context.finish(call, Err(unconfirmed()));
         } else if context.calls().contains(call) {

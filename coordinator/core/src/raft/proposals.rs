@@ -54,6 +54,8 @@ pub(crate) enum Waiter {
     Plan,
     /// The leader's own upkeep of the history and of the rules.
     Upkeep,
+    /// The firing of the schedule with this id, or with `None` the end of delays.
+    Timetable(Option<u64>),
 }
 
 #[derive(Debug)]

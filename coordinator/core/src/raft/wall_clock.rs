@@ -1,4 +1,4 @@
-//! The wall clock that entries are stamped with. It is for display only: no irreversible action depends on it.
+//! The wall clock that entries are stamped with, and the stricter one by which schedules fire.
 //!
 //! Members exchange their clock readings and use the median, so a single wrong clock has no effect, even the leader's.
 //! A member without other readings stamps wrong times only while its own clock is wrong.
@@ -58,6 +58,23 @@ impl Wall {
         self.believed_ms.unwrap_or(self.own_ms).saturating_add(now_ms as i64)
     }
 
+    /// The latest time that a majority of the `voters` have passed, by clocks that agree with each other. `own` is this
+    /// member; without other voters, its clock decides.
+    pub(crate) fn agreed_at(&self, now_ms: u64, own: u64, voters: &[u64]) -> Option<i64> {
+        if voters.is_empty() {
+            return Some(self.own_at(now_ms));
+        }
+        let clock = |voter: &u64| match self.others.get(voter) {
+            _ if *voter == own => Some(self.own_ms),
+            Some((heard_ms, clock)) if heard_ms + limits::CLOCK_HEARD_MS >= now_ms => Some(*clock),
+            Some(_) | None => None,
+        };
+        let mut clocks: Vec<i64> = voters.iter().filter_map(clock).collect();
+        clocks.sort_unstable();
+        let majority = clocks.windows(voters.len() / 2 + 1).rfind(|some| agree(some[0], some[some.len() - 1]))?;
+        Some(majority[0].saturating_add(now_ms as i64))
+    }
+
     /// The reading of this machine's wall clock, which may be wrong.
     pub(crate) fn own_at(&self, now_ms: u64) -> i64 {
         self.own_ms.saturating_add(now_ms as i64)
@@ -100,6 +117,22 @@ mod tests {
             assert_eq!((read(&mut wall, 2_000, DAYS), wall.off_ms().signum()), (100, 1));
             assert_eq!((read(&mut wall, 7_000, 5), wall.off_ms(), wall.jumps()), (5, 0, 2));
         }
+    }
+
+    #[test]
+    fn the_agreed_time_needs_a_majority_of_fresh_clocks_within_two_seconds() {
+        let agreed = |own_ms: i64, others: &[i64], later_ms: u64| {
+            let mut wall = Wall::default();
+            wall.read(0, EPOCH + own_ms);
+            others.iter().zip(2..).for_each(|(ahead_ms, member)| wall.heard(member, 0, EPOCH + ahead_ms));
+            wall.agreed_at(later_ms, 1, &[1, 2, 3]).map(|time_ms| time_ms - EPOCH - later_ms as i64)
+        };
+        assert_eq!(agreed(0, &[], 0), None);
+        assert_eq!(agreed(500, &[0, 900], 0), Some(500));
+        assert_eq!(agreed(DAYS, &[0, 900], 0), Some(0));
+        assert_eq!(agreed(DAYS, &[0], 0), None);
+        assert_eq!(agreed(0, &[2_001, -2_001], 0), None);
+        assert_eq!(agreed(0, &[0, 0], limits::CLOCK_HEARD_MS + 1), None);
     }
 
     #[test]

@@ -21,6 +21,7 @@ mod one_caller;
 mod pool_launches;
 mod pools;
 mod sample;
+mod schedules;
 mod streams;
 mod task_calls;
 mod users;

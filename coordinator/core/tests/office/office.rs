@@ -18,6 +18,8 @@ pub struct Office {
     pub core: Core,
     pub index: u64,
     pub now_ms: u64,
+    /// The wall clock's lead over `now_ms`; without one, the wall clock stands at 0.
+    pub wall_lead_ms: Option<i64>,
     pub answers: Vec<(CallId, Response)>,
     pub finished: Vec<CallId>,
     /// The finished calls that were refused.
@@ -45,6 +47,7 @@ impl Office {
             core: Core::new(settings, 0, State::new()),
             index: 0,
             now_ms: 1_000,
+            wall_lead_ms: None,
             answers: Vec::new(),
             finished: Vec::new(),
             refused: Vec::new(),
@@ -73,10 +76,14 @@ impl Office {
         self
     }
 
+    pub fn wall_ms(&self) -> i64 {
+        self.wall_lead_ms.map_or(0, |lead_ms| lead_ms + self.now_ms as i64)
+    }
+
     pub fn step(&mut self, input: Input) {
-        self.core.step(input, self.now_ms, 0);
+        self.core.step(input, self.now_ms, self.wall_ms());
         loop {
-            let effects = self.core.flush(self.now_ms, 0);
+            let effects = self.core.flush(self.now_ms, self.wall_ms());
             let is_last = effects.is_empty() || self.by_hand;
             effects.into_iter().for_each(|effect| self.carry_out(effect));
             if is_last {
@@ -90,11 +97,17 @@ impl Office {
             Effect::Propose { data, .. } if self.by_hand => self.proposed.push(data),
             Effect::Propose { data, .. } => self.commit(data),
             Effect::Read { context } if self.by_hand => self.round = Some(context),
-            Effect::Read { context } => self.core.step(Input::ReadReady { context, index: self.index }, self.now_ms, 0),
+            Effect::Read { context } => {
+                self.core.step(Input::ReadReady { context, index: self.index }, self.now_ms, self.wall_ms())
+            }
             Effect::Respond { call, response } => self.answers.push((call, response)),
             Effect::Finish { call, result } => {
                 self.finished.push(call);
                 self.refused.extend(result.err().map(|refusal| (call, refusal)));
+            }
+            Effect::AskCalendar { ticket, question } => {
+                let answer = coordinator_core::calendar::answer(&question);
+                self.core.step(Input::Calendar { ticket, answer }, self.now_ms, self.wall_ms());
             }
             Effect::Fleet(orders) => self.fleet.push(orders),
             Effect::Halt { reason } => panic!("{reason}"),
@@ -112,7 +125,7 @@ impl Office {
         assert!(data.len() <= proto::entry::MAX_BYTES, "an entry of {} bytes", data.len());
         self.index += 1;
         self.log.push(data.clone());
-        self.core.step(Input::Committed { index: self.index, term: TERM, data }, self.now_ms, 0);
+        self.core.step(Input::Committed { index: self.index, term: TERM, data }, self.now_ms, self.wall_ms());
     }
 
     pub fn elect(&mut self) {

@@ -14,7 +14,7 @@ use scheduler::Revocations;
 use tokio::sync::{mpsc::UnboundedSender, oneshot, watch};
 use tracing::{error, info, warn};
 
-use super::{digests, history::History, pauses::Pauses, queue, replica, snapshots};
+use super::{calendar, digests, history::History, pauses::Pauses, queue, replica, snapshots};
 use crate::{
     api::calls::Delivery,
     clock,
@@ -70,6 +70,8 @@ pub struct Parts {
     pub digests: std::sync::mpsc::Sender<digests::Message>,
     /// The thread that computes aggregates.
     pub insights: Insights,
+    /// The calendar thread.
+    pub calendar: std::sync::mpsc::Sender<calendar::Message>,
     /// The audit thread.
     pub audit: SyncSender<Vec<Audited>>,
     /// The task that starts and stops machines.
@@ -173,7 +175,9 @@ impl Thread {
                  and keep it right with NTP"
             ),
             (false, _) if self.clock.0 => info!("this machine's clock agrees with the other coordinators' again"),
-            (false, _) => warn!("this machine's clock was changed; displayed times follow it"),
+            (false, _) => {
+                warn!("this machine's clock was changed; displayed times follow it, and schedules after a minute")
+            }
         }
         self.clock = clock;
     }
@@ -236,6 +240,7 @@ impl Thread {
                     // The digest thread outlives this thread too.
                     let _ = self.parts.digests.send(digests::Message { index, state });
                 }
+                Effect::AskCalendar { ticket, question } => drop(self.parts.calendar.send((ticket, question))),
                 Effect::Report(report) => {
                     self.parts.reports.send_replace(report);
                 }

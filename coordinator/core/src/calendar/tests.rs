@@ -1,0 +1,103 @@
+#![allow(clippy::unwrap_used)]
+
+use super::*;
+
+fn expression(cron: &str, tz: &str) -> Expression {
+    Expression { cron: cron.to_owned(), tz: tz.to_owned() }
+}
+
+fn time_ms(text: &str) -> i64 {
+    text.parse::<Timestamp>().unwrap().as_millisecond()
+}
+
+/// Checks the slots from `expected`'s first to its last, and that a window at any minute between them has the same.
+#[track_caller]
+fn check_slots(cron: &str, tz: &str, expected: &[&str]) {
+    let expression = expression(cron, tz);
+    let (from_ms, to_ms) = (time_ms(expected[0]), time_ms(expected[expected.len() - 1]));
+    let slots = between(&expression, from_ms, to_ms).unwrap();
+    assert_eq!(slots.iter().map(|slot| &*slot.text).collect::<Vec<_>>(), expected);
+    let calendar = Calendar::of(&expression).unwrap();
+    for at_ms in (from_ms..=to_ms).step_by(10 * 60_000).flat_map(|at_ms| [at_ms, at_ms + 59_999]) {
+        let mut window = calendar.window(at_ms);
+        window.retain(|slot| (from_ms..=to_ms).contains(&slot.time_ms));
+        let passed = slots.partition_point(|slot| slot.time_ms <= at_ms);
+        assert_eq!(window, &slots[passed.saturating_sub(2)..], "at {}", whole_second(at_ms).unwrap());
+    }
+}
+
+#[test]
+fn a_skipped_time_fires_at_the_end_of_the_gap() {
+    let berlin = ["2027-03-27T02:30:00+01:00", "2027-03-28T03:00:00+02:00", "2027-03-29T02:30:00+02:00"];
+    check_slots("30 2 * * *", "Europe/Berlin", &berlin);
+    check_slots("15,30 2 28 3 *", "Europe/Berlin", &berlin[1..2]);
+    // Santiago skips midnight, and Lord Howe only half an hour.
+    let santiago = ["2026-09-05T00:00:00-04:00", "2026-09-06T01:00:00-03:00", "2026-09-07T00:00:00-03:00"];
+    check_slots("@daily", "America/Santiago", &santiago);
+    let lord_howe = ["2026-10-03T02:15:00+10:30", "2026-10-04T02:30:00+11:00", "2026-10-05T02:15:00+11:00"];
+    check_slots("15 2 * * *", "Australia/Lord_Howe", &lord_howe);
+}
+
+#[test]
+fn a_repeated_time_fires_once() {
+    let berlin = ["2027-10-30T02:30:00+02:00", "2027-10-31T02:30:00+02:00", "2027-11-01T02:30:00+01:00"];
+    check_slots("30 2 * * *", "Europe/Berlin", &berlin);
+    let santiago = ["2026-04-03T23:30:00-03:00", "2026-04-04T23:30:00-03:00", "2026-04-05T23:30:00-04:00"];
+    check_slots("30 23 * * *", "America/Santiago", &santiago);
+    let lord_howe = ["2026-04-04T01:45:00+11:00", "2026-04-05T01:45:00+11:00", "2026-04-06T01:45:00+10:30"];
+    check_slots("45 1 * * *", "Australia/Lord_Howe", &lord_howe);
+}
+
+#[test]
+fn wildcards_and_steps_follow_real_time() {
+    let spring = ["2027-03-28T01:30:00+01:00", "2027-03-28T03:00:00+02:00", "2027-03-28T03:30:00+02:00"];
+    check_slots("*/30 * * * *", "Europe/Berlin", &spring);
+    let autumn = ["2027-10-31T02:00:00+02:00", "2027-10-31T02:00:00+01:00", "2027-10-31T03:00:00+01:00"];
+    check_slots("@hourly", "Europe/Berlin", &autumn);
+    let santiago = ["2026-04-04T23:00:00-03:00", "2026-04-04T23:00:00-04:00", "2026-04-05T00:00:00-04:00"];
+    check_slots("0 * * * *", "America/Santiago", &santiago);
+    let lord_howe = ["2026-04-05T01:30:00+11:00", "2026-04-05T01:30:00+10:30", "2026-04-05T02:00:00+10:30"];
+    check_slots("*/30 * * * *", "Australia/Lord_Howe", &lord_howe);
+}
+
+#[test]
+fn sunday_is_0_or_7_and_two_day_fields_are_alternatives() {
+    for sunday in ["0 0 * * 0", "0 0 * * 7", "0 0 * * sun", "@weekly"] {
+        check_slots(sunday, "UTC", &["2027-01-03T00:00:00+00:00"]);
+    }
+    check_slots("0 0 2 * SUN", "UTC", &["2027-01-02T00:00:00+00:00", "2027-01-03T00:00:00+00:00"]);
+}
+
+#[test]
+fn an_impossible_schedule_is_refused_with_the_reason() {
+    for (cron, tz, expected) in [
+        ("0 0 30 2 *", "UTC", "never fires"),
+        ("* * * * * *", "UTC", "expected 5 fields, found 6"),
+        ("", "UTC", "expected 5 fields, found 0"),
+        ("@reboot", "UTC", "the known names are @hourly"),
+        ("61 * * * *", "UTC", "invalid cron expression `61 * * * *`"),
+        ("*/0 * * * *", "UTC", "invalid cron expression"),
+        ("@daily", "Europe/Atlantis", "unknown time zone `Europe/Atlantis`"),
+        ("@daily", "Etc/Unknown", "unknown time zone"),
+        ("@daily", "../../etc/passwd", "unknown time zone"),
+    ] {
+        let refused = check(&expression(cron, tz), time_ms("2027-01-01T00:00Z")).unwrap_err();
+        assert!(refused.message.contains(expected), "{cron} {tz}: {}", refused.message);
+    }
+    assert!(check(&expression("0 0 29 2 *", "UTC"), time_ms("2096-03-01T00:00Z")).is_ok());
+}
+
+#[test]
+fn a_backfill_has_1_to_1000_slots() {
+    let count = |minutes: i64| between(&expression("* * * * *", "UTC"), 1, minutes * 60_000).map(|slots| slots.len());
+    assert_eq!([0, 1, 1_000, 1_001].map(|minutes| count(minutes).ok()), [None, Some(1), Some(1_000), None]);
+}
+
+#[test]
+fn no_time_makes_the_calendar_panic() {
+    for at_ms in [i64::MIN, -1, 253_402_207_199_000, i64::MAX] {
+        let expression = expression("@yearly", "Pacific/Kiritimati");
+        assert_eq!(answer(&Question::Window { expression: expression.clone(), at_ms }).len(), 1);
+        assert_eq!(answer(&Question::Check { expression, at_ms }).len(), 1);
+    }
+}

@@ -1,0 +1,318 @@
+//! The handlers of `ScheduleService`.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use proto::{
+    internal::{
+        BackfillSchedule, DeleteSchedule, FireSchedule, PauseSchedule, Refusal, Request, ResumeSchedule,
+        ScheduleDefinition, SetSchedule, Slot, call_request::Request as Asked, call_response::Response,
+        command::Command, state_schedules::Schedule,
+    },
+    limits::{CATCH_UP_MS, CRON_BYTES, JOBS_OF_A_SCHEDULE, LIST_SCAN, LONGEST_CATCH_UP_MS, SCHEDULE_BYTES},
+    v1::{self, JobSpec, Overlap, RunTrigger},
+    wire::Wire,
+};
+use scheduler::{Rejection, State};
+
+use super::{Purpose, Schedules, expression_of, jobs};
+use crate::{
+    auth::authorization::{Action, Rights, queue_of},
+    calendar::{Expression, Question},
+    calls::Asker,
+    core::context::Context,
+    jobs::{delay::time_ms, requests, submission::duration_ms},
+    limits,
+    raft::{consistency::Marks, proposals::Waiter},
+    refusal::{self, Code, invalid},
+};
+
+/// A write that waits for the calendar.
+#[derive(Debug)]
+pub(super) struct Write {
+    pub asker: Asker,
+    request: Option<Request>,
+    name: String,
+    kind: Kind,
+}
+
+#[derive(Debug)]
+enum Kind {
+    Set { definition: ScheduleDefinition, jobs: v1::SubmitJobsRequest, dry_run: bool },
+    Run { version: u64 },
+    Backfill,
+}
+
+/// Refuses what the routing table can't: a task's write, and a change of another owner's schedule.
+pub(crate) fn check_rights(state: &State, asker: &Asker, request: &Asked) -> Result<(), Refusal> {
+    let (owner, name) = match request {
+        Asked::PauseSchedule(asked) => (&*asked.owner, &*asked.name),
+        Asked::DeleteSchedule(asked) => (&*asked.owner, &*asked.name),
+        Asked::SetSchedule(asked) => ("", &*asked.name),
+        Asked::ResumeSchedule(asked) => ("", &*asked.name),
+        Asked::RunSchedule(asked) => ("", &*asked.name),
+        Asked::BackfillSchedule(asked) => ("", &*asked.name),
+        _ => return Ok(()),
+    };
+    let denied = |message: String, hint| refusal::refusal(Code::PermissionDenied, "PERMISSION_DENIED", message, hint);
+    if asker.caller.grant.as_ref().is_some_and(|grant| grant.task) {
+        let hint = "call it from outside, with a certificate of your own";
+        return Err(denied("a task may not change schedules".to_owned(), hint));
+    }
+    // The name goes into the audit log even if the rules refuse it.
+    scheduler::check_schedule_name(name)?;
+    if owner.is_empty() || owner == asker.caller.name {
+        return Ok(());
+    }
+    let rights = Rights::of(state, &asker.caller);
+    if may(&rights, Action::Stop, visible(state, &rights, owner, name)?) {
+        return Ok(());
+    }
+    let message = format!("`{}` may not change schedule `{name}`, which is `{owner}`'s", asker.caller.name);
+    Err(denied(message, "this needs the operator role for its queues"))
+}
+
+/// Whether the caller may do this to all jobs of a schedule.
+fn may(rights: &Rights<'_>, action: Action, schedule: &Schedule) -> bool {
+    let mut queues = schedule.definition.iter().flat_map(|definition| &definition.queues);
+    queues.all(|queue| rights.may(action, (&schedule.owner, queue)))
+}
+
+fn visible<'s>(state: &'s State, rights: &Rights<'_>, owner: &str, name: &str) -> Result<&'s Schedule, Rejection> {
+    let schedule = state.find_schedule(owner, name).ok().filter(|schedule| may(rights, Action::See, schedule));
+    schedule.ok_or_else(|| Rejection::schedule_not_found(owner, name))
+}
+
+fn owner_or_caller(owner: String, asker: &Asker) -> String {
+    if owner.is_empty() { asker.caller.name.clone() } else { owner }
+}
+
+/// Like [`requests::stamp`]. Several requests have the same fields, so the method is part of the content.
+fn stamp<M: Wire>(method: &str, asker: &Asker, asked: &mut M, id: fn(&mut M) -> &mut String) -> Option<Request> {
+    let request = requests::stamp(asker, asked, id)?;
+    let hash = blake3::hash(&[method.as_bytes(), &request.payload_hash].concat());
+    Some(Request { payload_hash: Bytes::copy_from_slice(hash.as_bytes()), ..request })
+}
+
+pub(crate) fn pause(asker: &Asker, mut asked: v1::PauseScheduleRequest) -> Command {
+    let request = stamp("pause", asker, &mut asked, |asked| &mut asked.request_id);
+    Command::PauseSchedule(PauseSchedule { request, owner: owner_or_caller(asked.owner, asker), name: asked.name })
+}
+
+pub(crate) fn resume(asker: &Asker, mut asked: v1::ResumeScheduleRequest) -> Command {
+    let request = stamp("resume", asker, &mut asked, |asked| &mut asked.request_id);
+    Command::ResumeSchedule(ResumeSchedule { request, name: asked.name, caller: Some(asker.caller.clone()) })
+}
+
+pub(crate) fn delete(
+    context: &mut Context,
+    asker: &Asker,
+    mut asked: v1::DeleteScheduleRequest,
+) -> Result<(), Refusal> {
+    let request = stamp("delete", asker, &mut asked, |asked| &mut asked.request_id);
+    let delete = DeleteSchedule { request, owner: owner_or_caller(asked.owner, asker), name: asked.name };
+    context.propose(Command::DeleteSchedule(delete), Waiter::Removal(asker.call))
+}
+
+impl Schedules {
+    pub(crate) fn set(
+        &mut self,
+        context: &mut Context,
+        marks: &Marks,
+        asker: Asker,
+        mut asked: v1::SetScheduleRequest,
+    ) -> Result<(), Refusal> {
+        context.state().admit_kind(&Command::SetSchedule(SetSchedule::default()))?;
+        marks.check_new_work(context)?;
+        let request = stamp("set", &asker, &mut asked, |asked| &mut asked.request_id);
+        let (name, dry_run) = (std::mem::take(&mut asked.name), asked.dry_run);
+        let (definition, jobs) = definition_of(asked)?;
+        let expression = Expression { cron: definition.cron.clone(), tz: definition.tz.clone() };
+        let question = Question::Check { expression, at_ms: context.wall_ms() };
+        self.ask(context, question, Write { asker, request, name, kind: Kind::Set { definition, jobs, dry_run } });
+        Ok(())
+    }
+
+    pub(crate) fn run(
+        &mut self,
+        context: &mut Context,
+        marks: &Marks,
+        asker: Asker,
+        mut asked: v1::RunScheduleRequest,
+    ) -> Result<(), Refusal> {
+        marks.check_new_work(context)?;
+        let request = stamp("run", &asker, &mut asked, |asked| &mut asked.request_id);
+        let schedule = context.state().find_schedule(&asker.caller.name, &asked.name)?;
+        let question = Question::Check { expression: expression_of(schedule), at_ms: context.wall_ms() };
+        let kind = Kind::Run { version: schedule.version };
+        self.ask(context, question, Write { asker, request, name: asked.name, kind });
+        Ok(())
+    }
+
+    pub(crate) fn backfill(
+        &mut self,
+        context: &mut Context,
+        marks: &Marks,
+        asker: Asker,
+        mut asked: v1::BackfillScheduleRequest,
+    ) -> Result<(), Refusal> {
+        marks.check_new_work(context)?;
+        let request = stamp("backfill", &asker, &mut asked, |asked| &mut asked.request_id);
+        let schedule = context.state().find_schedule(&asker.caller.name, &asked.name)?;
+        let required = |time: Option<proto::Timestamp>, field: &str| {
+            time_ms(&time.ok_or_else(|| invalid(field, "the period needs a start and an end", "give both"))?, field)
+        };
+        let (from_ms, to_ms) = (required(asked.start_time, "start_time")?, required(asked.end_time, "end_time")?);
+        if from_ms > to_ms {
+            return Err(invalid("end_time", "the period ends before it starts", "swap the two times"));
+        }
+        // The caller's "now" may be ahead of the grid's, and future slots fire by themselves.
+        let (expression, to_ms) = (expression_of(schedule), to_ms.min(context.wall_ms()));
+        if from_ms > to_ms {
+            return Err(invalid("start_time", "the period is in the future", "a backfill runs only past slots"));
+        }
+        let write = Write { asker, request, name: asked.name, kind: Kind::Backfill };
+        self.ask(context, Question::Between { expression, from_ms, to_ms }, write);
+        Ok(())
+    }
+
+    fn ask(&mut self, context: &mut Context, question: Question, write: Write) {
+        self.questions.ask(context, question, Purpose::Write(Box::new(write)));
+    }
+
+    /// Proposes a write, with the slots that the calendar has found for it.
+    pub(super) fn write(&mut self, context: &mut Context, write: Write, slots: Vec<Slot>) -> Result<(), Refusal> {
+        let Write { asker: Asker { call, caller, .. }, request, name, kind } = write;
+        let slot = slots.first().cloned().unwrap_or_default();
+        let command = match kind {
+            Kind::Set { mut definition, jobs, dry_run } => {
+                let mut jobs = jobs::for_slot(context, caller.clone(), &name, jobs, &slot)?;
+                let blobs: BTreeSet<Bytes> = jobs.iter().flat_map(|job| job.blobs.iter().cloned()).collect();
+                definition.blobs = blobs.into_iter().collect();
+                // A queue that is full or drained now may take the jobs when their slot comes.
+                if let Err(rejection) = context.state().check_submit(&caller.name, &mut jobs)
+                    && rejection.code != Code::ResourceExhausted
+                    && rejection.reason != "QUEUE_DRAINING"
+                {
+                    return Err(rejection.into());
+                }
+                let (definition, owner) = (Some(definition), caller.name.clone());
+                if dry_run {
+                    let schedule = Schedule { name, owner, definition, ..Schedule::default() };
+                    let view = context.state().schedule_view(&schedule, |_| false);
+                    let view = v1::Schedule { create_time: None, update_time: None, ..view };
+                    self.reply(context, call, Response::Schedule(view));
+                    return Ok(());
+                }
+                Command::SetSchedule(SetSchedule { request, name, definition, caller: Some(caller) })
+            }
+            Kind::Run { version } => {
+                let schedule = context.state().find_schedule(&caller.name, &name)?;
+                let jobs = jobs::of_schedule(context, caller.clone(), schedule, &slot)?;
+                let (slot, trigger, caller) = (Some(slot), RunTrigger::Manual.into(), Some(caller));
+                let fire = FireSchedule { request, name, version, slot, trigger, jobs, caller, ..Default::default() };
+                Command::FireSchedule(fire)
+            }
+            Kind::Backfill => {
+                // A refusal now is more useful than a thousand refused slots.
+                jobs::of_schedule(context, caller.clone(), context.state().find_schedule(&caller.name, &name)?, &slot)?;
+                Command::BackfillSchedule(BackfillSchedule { request, name, slots, caller: Some(caller) })
+            }
+        };
+        context.propose(command, Waiter::Write(call))
+    }
+
+    pub(crate) fn get(
+        &mut self,
+        context: &mut Context,
+        asker: &Asker,
+        asked: v1::GetScheduleRequest,
+    ) -> Result<(), Refusal> {
+        let rights = Rights::of(context.state(), &asker.caller);
+        let schedule = visible(context.state(), &rights, &owner_or_caller(asked.owner, asker), &asked.name)?;
+        let mut view = self.view(context, schedule, |_| true);
+        if may(&rights, Action::Read, schedule) {
+            let jobs = jobs::specs_of(schedule)?;
+            (view.specs, view.edges) = (jobs.specs, jobs.edges);
+        }
+        self.reply(context, asker.call, Response::Schedule(view));
+        Ok(())
+    }
+
+    pub(crate) fn list(&mut self, context: &mut Context, asker: &Asker, asked: &v1::ListSchedulesRequest) {
+        let (state, caller) = (context.state(), &*asker.caller.name);
+        let rights = Rights::of(state, &asker.caller);
+        let size =
+            if asked.page_size == 0 { limits::PAGE_SIZE } else { limits::PAGE_SIZE.min(asked.page_size as usize) };
+        // A token is the name and the owner of the page's first schedule. Names have no slash.
+        let (name, owner) = asked.page_token.split_once('/').unwrap_or_default();
+        let from = state.schedules_from(if asked.all { owner } else { caller }, name);
+        let listed = from.take_while(|schedule| asked.all || schedule.owner == caller);
+        let (mut page, mut cost) = (v1::ListSchedulesResponse::default(), 0);
+        for schedule in listed.filter(|schedule| may(&rights, Action::See, schedule)) {
+            if page.schedules.len() >= size || cost >= LIST_SCAN {
+                page.next_page_token = format!("{}/{}", schedule.name, schedule.owner);
+                break;
+            }
+            let view = self.view(context, schedule, |run| run == schedule.last_run);
+            cost += view.queues.len() + view.runs.iter().map(|run| run.job_count as usize).sum::<usize>();
+            page.schedules.push(view);
+        }
+        self.reply(context, asker.call, Response::ListSchedules(page));
+    }
+}
+
+/// Checks what needs neither the calendar nor the state. The definition's blobs are left empty.
+fn definition_of(asked: v1::SetScheduleRequest) -> Result<(ScheduleDefinition, v1::SubmitJobsRequest), Refusal> {
+    let v1::SetScheduleRequest { cron, tz, overlap, catch_up, specs, edges, .. } = asked;
+    for (field, text) in [("cron", &cron), ("tz", &tz)] {
+        if text.len() > CRON_BYTES {
+            return Err(invalid(field, format!("it has {} bytes, {CRON_BYTES} at most", text.len()), "shorten it"));
+        }
+    }
+    let overlap = match Overlap::try_from(overlap) {
+        Ok(Overlap::Unspecified) => Overlap::Skip,
+        Ok(overlap) => overlap,
+        Err(_) => return Err(invalid("overlap", "unknown overlap rule", "use skip, queue, replace or allow")),
+    };
+    let catch_up_ms = duration_ms(catch_up.as_ref(), "catch_up")?.unwrap_or(CATCH_UP_MS);
+    if catch_up_ms > LONGEST_CATCH_UP_MS {
+        return Err(invalid("catch_up", "the catch-up time is more than 366 days", "give e.g. `12h`"));
+    }
+    if specs.is_empty() || specs.len() > JOBS_OF_A_SCHEDULE {
+        let message = format!("{} jobs in one schedule, 1 to {JOBS_OF_A_SCHEDULE}", specs.len());
+        return Err(invalid("specs", message, "use arrays, or schedule one job that submits the others"));
+    }
+    specs.iter().try_for_each(check_repeatable)?;
+    let queues: BTreeSet<String> = specs.iter().map(|spec| queue_of(spec).to_owned()).collect();
+    let jobs = v1::SubmitJobsRequest { request_id: String::new(), specs, edges };
+    if jobs.encoded_len() > SCHEDULE_BYTES {
+        let message = format!("the jobs take {} bytes, {SCHEDULE_BYTES} at most", jobs.encoded_len());
+        return Err(invalid("specs", message, "put large scripts into files, and pass them with `--in` or `--ship`"));
+    }
+    let definition = ScheduleDefinition {
+        cron: cron.split_whitespace().collect::<Vec<_>>().join(" "),
+        tz: if tz.is_empty() { "UTC".to_owned() } else { tz },
+        overlap: overlap.into(),
+        catch_up_ms,
+        jobs: jobs.encode_to_vec().into(),
+        queues: queues.into_iter().collect(),
+        blobs: Vec::new(),
+    };
+    Ok((definition, jobs))
+}
+
+/// Refuses the fields that make sense for only one run.
+fn check_repeatable(spec: &JobSpec) -> Result<(), Refusal> {
+    if !spec.after.is_empty() {
+        let hint = "put the jobs that depend on each other into one job file, and schedule that with `-f`";
+        return Err(invalid("after", "a scheduled job can't wait for a job by its number", hint));
+    }
+    if spec.not_before.is_some() {
+        return Err(invalid("not_before", "a scheduled job starts at its slot", "leave out `--at`"));
+    }
+    if spec.takes_input {
+        return Err(invalid("takes_input", "a scheduled job has no standard input", "pass a file with `--in`"));
+    }
+    Ok(())
+}
