@@ -22,6 +22,7 @@ pub mod queue;
 pub mod retry;
 pub mod role;
 pub mod run;
+pub mod schedule;
 pub mod schema;
 pub mod secret;
 pub mod show;

@@ -121,6 +121,9 @@ enum Verb {
     /// Run a command or a shell inside a running task
     #[command(subcommand)]
     Task(commands::task::Verb),
+    /// Run jobs at the times of a cron expression
+    #[command(subcommand)]
+    Schedule(commands::schedule::Verb),
     /// Report progress from inside a task
     Progress(commands::notify::Progress),
     /// Report a status message from inside a task
@@ -274,6 +277,7 @@ async fn dispatch(Cli { globals, verb }: Cli, json: &mut bool) -> Result<u8, Fai
         Verb::Retry(args) => return retry::run(args, &context).await,
         Verb::Job(args) => return job::run(args, &context).await,
         Verb::Task(args) => return commands::task::run(args, &context).await,
+        Verb::Schedule(args) => commands::schedule::run(args, &context).await,
         Verb::Progress(args) => commands::notify::progress(args, &context).await,
         Verb::Notify(args) => commands::notify::notify(args, &context).await,
         Verb::Queue(args) => queue::run(args, &context).await,

@@ -25,6 +25,7 @@ pub mod queue;
 pub mod report;
 pub mod review;
 pub mod rows;
+pub mod schedule;
 pub mod spec;
 pub mod task;
 pub mod times;

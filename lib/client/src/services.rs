@@ -85,6 +85,17 @@ calls! { "Queues." queues -> Queues:
     read owners(ListOwnersRequest) -> ListOwnersResponse, "Who has how much in the grid.";
 }
 
+calls! { "Schedules." schedules -> Schedules:
+    write set(SetScheduleRequest) -> Schedule, "Creates or replaces a schedule.";
+    read get(GetScheduleRequest) -> Schedule, "One schedule, with its jobs and its runs.";
+    read list(ListSchedulesRequest) -> ListSchedulesResponse, "A page of schedules.";
+    write pause(PauseScheduleRequest) -> Schedule, "Stops a schedule from firing.";
+    write resume(ResumeScheduleRequest) -> Schedule, "Lets a schedule fire again, and renews its credentials.";
+    write run(RunScheduleRequest) -> Schedule, "Starts an extra run.";
+    write backfill(BackfillScheduleRequest) -> Schedule, "Runs past slots, one after another.";
+    write delete(DeleteScheduleRequest) -> DeleteScheduleResponse, "Deletes a schedule; its jobs continue.";
+}
+
 calls! { "Workers." workers -> Workers:
     read get(GetWorkerRequest) -> Worker, "One worker.";
     read list(ListWorkersRequest) -> ListWorkersResponse, "A page of workers.";

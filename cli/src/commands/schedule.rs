@@ -1,0 +1,154 @@
+//! `millgrid schedule`
+
+mod set;
+
+use std::time::SystemTime;
+
+use jiff::Timestamp;
+use proto::v1;
+
+pub use self::set::set_from_file;
+use crate::{
+    context::Context,
+    failure::Failure,
+    globals::Format,
+    grammar::{Malformed, duration, moment},
+    output,
+    view::{counted, schedule::Schedule},
+};
+
+/// The verbs of schedule.
+#[derive(Debug, Clone, clap::Subcommand)]
+#[command(before_help = "Examples:
+  millgrid schedule set nightly --cron '30 2 * * *' --tz Europe/Berlin -- ./report {slot.date}
+  millgrid schedule ls
+  millgrid schedule show nightly        # its next times and its last 100 slots
+  millgrid schedule run nightly         # start an extra run now
+  millgrid schedule backfill nightly --from -7d --to now
+  millgrid schedule pause nightly
+  millgrid schedule rm nightly")]
+pub enum Verb {
+    /// Create or replace a schedule, and print its next times
+    Set(Box<set::Args>),
+    /// List schedules
+    Ls {
+        /// Include other owners' schedules
+        #[arg(short, long)]
+        all: bool,
+    },
+    /// Show a schedule and what became of its last 100 slots
+    Show(Owned),
+    /// Stop a schedule from firing, and drop its backfill; its jobs continue
+    Pause(Owned),
+    /// Let a schedule fire again from its next slot on, and renew its credentials
+    Resume(Named),
+    /// Start an extra run now, and print its job IDs
+    Run(Named),
+    /// Run past slots, one after another
+    Backfill {
+        #[command(flatten)]
+        schedule: Named,
+        /// Start of the period, e.g. 2027-01-04, 2027-01-04T06:00Z or -7d; without an offset, in this machine's time zone
+        #[arg(long, value_name = "TIME", value_parser = past, allow_hyphen_values = true)]
+        from: Timestamp,
+        /// End of the period, which is included
+        #[arg(long, value_name = "TIME", value_parser = past, allow_hyphen_values = true, default_value = "now")]
+        to: Timestamp,
+    },
+    /// Remove a schedule; its jobs continue
+    Rm(Owned),
+}
+
+#[derive(Debug, Clone, clap::Args)]
+pub struct Named {
+    /// The schedule's name
+    #[arg(value_name = "NAME")]
+    name: String,
+}
+
+#[derive(Debug, Clone, clap::Args)]
+pub struct Owned {
+    /// The schedule's name
+    #[arg(value_name = "NAME")]
+    name: String,
+    /// The schedule's owner [default: you]
+    #[arg(long, value_name = "OWNER")]
+    owner: Option<String>,
+}
+
+/// A point in time, or with a leading `-` the time since then.
+fn past(text: &str) -> Result<Timestamp, Malformed> {
+    let Some(span) = text.strip_prefix('-') else { return moment::parse(text) };
+    Timestamp::now().checked_sub(duration::or_zero(span)?).map_err(|_| Malformed::new("too long ago; write e.g. `-7d`"))
+}
+
+/// Sets, lists, shows and controls schedules.
+pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
+    let request_id = String::new();
+    let (schedule, done) = match verb {
+        Verb::Set(args) => return set::run(*args, context).await,
+        Verb::Ls { all } => return list(all, context).await,
+        Verb::Show(Owned { name, owner }) => {
+            let request = v1::GetScheduleRequest { name, owner: owner.unwrap_or_default() };
+            let schedule = Schedule::from(&context.grid()?.schedules().get(request).await?);
+            return context.output.row(&schedule, || schedule.screen());
+        }
+        Verb::Run(Named { name }) => return start(name, context).await,
+        Verb::Rm(Owned { name, owner }) => {
+            let request =
+                v1::DeleteScheduleRequest { request_id, name: name.clone(), owner: owner.unwrap_or_default() };
+            context.grid()?.schedules().delete(request).await?;
+            context.note(&format!("schedule {name} was removed"));
+            return Ok(());
+        }
+        Verb::Pause(Owned { name, owner }) => {
+            let request = v1::PauseScheduleRequest { request_id, name, owner: owner.unwrap_or_default() };
+            (context.grid()?.schedules().pause(request).await?, "is paused".to_owned())
+        }
+        Verb::Resume(Named { name }) => {
+            let schedule = context.grid()?.schedules().resume(v1::ResumeScheduleRequest { request_id, name }).await?;
+            let next = Schedule::from(&schedule).next_time();
+            (schedule, format!("is active; its next slot is {next}"))
+        }
+        Verb::Backfill { schedule: Named { name }, from, to } => {
+            let [start_time, end_time] = [from, to].map(|time| Some(SystemTime::from(time).into()));
+            let request = v1::BackfillScheduleRequest { request_id, name, start_time, end_time };
+            let schedule = context.grid()?.schedules().backfill(request).await?;
+            let (slots, name) = (counted(schedule.backfill_slots.into(), "slot"), schedule.name.clone());
+            (schedule, format!("backfills {slots}, one after another; see `millgrid schedule show {name}`"))
+        }
+    };
+    context.done(&format!("schedule {} {done}", schedule.name));
+    schedule.warnings.iter().for_each(|warning| context.note(warning));
+    context.output.changed(&[Schedule::from(&schedule)])
+}
+
+async fn list(all: bool, context: &Context) -> Result<(), Failure> {
+    let (grid, mut rows) = (context.grid()?, Vec::new());
+    let mut request = v1::ListSchedulesRequest { all, ..v1::ListSchedulesRequest::default() };
+    loop {
+        let page = grid.schedules().list(request.clone()).await?;
+        rows.extend(page.schedules.iter().map(Schedule::from));
+        if page.next_page_token.is_empty() {
+            return context.output.rows(&rows);
+        }
+        request.page_token = page.next_page_token;
+    }
+}
+
+/// Prints the IDs of the new run's jobs, as `submit` does, so that `millgrid wait` can take them.
+async fn start(name: String, context: &Context) -> Result<(), Failure> {
+    let request = v1::RunScheduleRequest { request_id: String::new(), name };
+    let schedule = context.grid()?.schedules().run(request).await?;
+    let run = schedule.runs.first().cloned().unwrap_or_default();
+    if run.job_id == 0 {
+        let name = &schedule.name;
+        context.note(&format!("the run starts when the previous one has ended; see `millgrid schedule show {name}`"));
+    }
+    match context.output.asked() {
+        None | Some(Format::Id) => {
+            (0..run.job_count).try_for_each(|at| output::line(&(run.job_id + u64::from(at)).to_string()))
+        }
+        Some(_) => context.output.named(&[Schedule::from(&schedule)]),
+    }
+}
