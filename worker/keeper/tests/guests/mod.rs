@@ -1,6 +1,9 @@
 //! Commands beside tasks.
 
-use std::{fs::File, io::Read};
+use std::{
+    fs::File,
+    io::{Read, Write},
+};
 
 use rustix::io::ioctl_fionbio;
 use worker_keeper::{
@@ -9,7 +12,7 @@ use worker_keeper::{
 };
 
 use super::{
-    grid::{Keeper, key, stdout, until},
+    grid::{Keeper, exists, key, stdout, until},
     rooms::start,
     sandboxes::{room, shell, sleepers},
 };
@@ -68,4 +71,26 @@ fn a_guest_has_the_room_of_its_task_and_ends_with_it() {
         assert_eq!(finish(guest).0.detail, "the task has ended");
         assert!(ExecProcess::start(keeper.directory(), &deaf).unwrap_err().to_string().contains("has ended"));
     }
+}
+
+#[test]
+fn a_part_of_the_job_may_leave_daemons_and_gets_signals_and_the_grace_period() {
+    let Some(mut keeper) = start() else { return };
+    let user = USER + 1;
+    let task = shell(&keeper, 1, user, "exec sleep 100");
+    keeper.send([Message::Spawn(Spawn { room: room(&keeper, user), grace_ms: 600_000, ..task })]);
+    let main = keeper.started(key(1));
+    let directory = keeper.directory().to_owned();
+    let part = |script| ExecProcess::start(&directory, &Exec { is_part: true, ..order(1, script) }).unwrap();
+    assert_eq!(finish(part("sleep 100 &")).0.exit_code, 0);
+    let [first, last] = ["trap 'exit 4' USR1; trap '' TERM; sleep 100 & wait"; 2].map(part);
+    until("the task, the daemon and both parts sleep", || sleepers(user) == 4);
+
+    keeper.send([Message::Stop(Stop { key: Some(key(1)), immediately: false })]);
+    until("the task's own process has ended", || !exists(main));
+    (&first.control).write_all(&[libc::SIGUSR1 as u8]).unwrap();
+    assert_eq!(finish(first).0.exit_code, 4);
+    keeper.send([Message::Stop(Stop { key: Some(key(1)), immediately: true })]);
+    assert_eq!((keeper.exited(key(1)).end(), sleepers(user)), (End::Stopped, 0));
+    assert_eq!(finish(last).0.signal, libc::SIGKILL);
 }
