@@ -5,7 +5,7 @@ use std::{cmp::Reverse, collections::BTreeMap, env, error::Error, fs, path::Path
 
 use prost_types::{FieldDescriptorProto, FileDescriptorProto, FileDescriptorSet};
 
-const FILES: [&str; 13] = [
+const FILES: [&str; 14] = [
     "millgrid/v1/spec.proto",
     "millgrid/v1/exec.proto",
     "millgrid/v1/jobs.proto",

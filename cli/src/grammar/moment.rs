@@ -1,22 +1,23 @@
 //! Points in time: `2027-01-04T06:00Z`, `2027-01-04 06:00`, `06:00`, `+2h`.
 
-use jiff::{Timestamp, Zoned, civil};
+use jiff::{Timestamp, ZonedDateTime, civil};
 
 use super::{Malformed, duration};
 
 /// Parses a point in time. One without an offset is in this machine's time zone.
 pub fn parse(text: &str) -> Result<Timestamp, Malformed> {
-    relative_to(text, &Zoned::now())
+    relative_to(text, &ZonedDateTime::now())
 }
 
-fn relative_to(text: &str, now: &Zoned) -> Result<Timestamp, Malformed> {
-    let local = |time: civil::DateTime| time.to_zoned(now.time_zone().clone()).ok().map(|time| time.timestamp());
+fn relative_to(text: &str, now: &ZonedDateTime) -> Result<Timestamp, Malformed> {
+    let local =
+        |time: civil::DateTime| time.to_zoned_datetime(now.time_zone().clone()).ok().map(|time| time.timestamp());
     let found = if text == "now" {
         Some(now.timestamp())
     } else if let Some(delay) = text.strip_prefix('+') {
         now.timestamp().checked_add(duration::or_zero(delay)?).ok()
     } else if text.ends_with(']') {
-        text.parse::<Zoned>().ok().map(|time| time.timestamp())
+        text.parse::<ZonedDateTime>().ok().map(|time| time.timestamp())
     } else if text.bytes().all(|byte| byte.is_ascii_digit() || byte == b':') {
         // Digits alone could be an hour, a year or a number of seconds.
         text.parse().ok().filter(|_| text.contains(':')).and_then(|time| next(time, now))
@@ -29,9 +30,9 @@ fn relative_to(text: &str, now: &Zoned) -> Result<Timestamp, Malformed> {
 }
 
 /// The next time that the clock shows `time`: today, or else tomorrow.
-pub fn next(time: civil::Time, now: &Zoned) -> Option<Timestamp> {
+pub fn next(time: civil::Time, now: &ZonedDateTime) -> Option<Timestamp> {
     let day = if time < now.time() { now.date().tomorrow().ok()? } else { now.date() };
-    day.to_datetime(time).to_zoned(now.time_zone().clone()).ok().map(|time| time.timestamp())
+    day.to_datetime(time).to_zoned_datetime(now.time_zone().clone()).ok().map(|time| time.timestamp())
 }
 
 #[cfg(test)]
@@ -40,7 +41,7 @@ mod tests {
 
     #[test]
     fn a_time_is_absolute_local_or_a_delay() {
-        let now: Zoned = "2027-01-03T10:30:00+01:00[+01:00]".parse().unwrap();
+        let now: ZonedDateTime = "2027-01-03T10:30:00+01:00[+01:00]".parse().unwrap();
         for (text, expected) in [
             ("2027-01-04T06:00Z", Some("2027-01-04T06:00:00Z")),
             ("2027-01-04T06:00:30-05:00", Some("2027-01-04T11:00:30Z")),

@@ -1,6 +1,6 @@
 //! `sacct`: the accounting records of jobs.
 
-use jiff::{Span, Timestamp, ToSpan, Zoned, civil};
+use jiff::{Span, Timestamp, ToSpan, ZonedDateTime, civil};
 
 use super::{
     columns::{self, Column, Manner},
@@ -63,7 +63,7 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     if users.is_empty() && selectors.is_empty() && !given.flag("allusers") {
         users.push(crate::local_user::name());
     }
-    let now = Zoned::now();
+    let now = ZonedDateTime::now();
     let time = |text: Option<String>| text.map(|text| moment(&text, &now)).transpose();
     let start = time(given.take("starttime"))?;
     let end = time(given.take("endtime"))?;
@@ -151,7 +151,7 @@ fn write(cells: &[Cell<Field>], join: &Join, value: impl Fn(Field) -> String) ->
 }
 
 /// `now`, `now-2days`, `today`, `2026-12-22`, `2026-12-22T10:00`, `10:00`.
-fn moment(text: &str, now: &Zoned) -> Result<Timestamp, Failure> {
+fn moment(text: &str, now: &ZonedDateTime) -> Result<Timestamp, Failure> {
     let invalid = || {
         Failure::usage("", format!("Invalid time specification: {text}"))
             .hint("e.g. 2026-12-22T10:00, today, now-2days")
@@ -169,7 +169,7 @@ fn moment(text: &str, now: &Zoned) -> Result<Timestamp, Failure> {
                     .or_else(|_| text.parse::<civil::Date>().map(|date| date.to_datetime(civil::Time::midnight())));
                 date.or_else(|_| text.parse::<civil::Time>().map(|time| now.date().to_datetime(time)))
                     .ok()
-                    .and_then(|date| date.to_zoned(zone).ok())
+                    .and_then(|date| date.to_zoned_datetime(zone).ok())
             }
         },
     };
@@ -196,7 +196,7 @@ mod tests {
 
     #[test]
     fn times_are_read_as_there() {
-        let now: Zoned = "2026-12-22T10:30:00+00:00[UTC]".parse().unwrap();
+        let now: ZonedDateTime = "2026-12-22T10:30:00+00:00[UTC]".parse().unwrap();
         for (text, expected) in [
             ("now", Some("2026-12-22T10:30:00Z")),
             ("now-2days", Some("2026-12-20T10:30:00Z")),

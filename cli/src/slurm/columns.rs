@@ -325,7 +325,8 @@ fn exit_code(line: &Line) -> String {
 /// Local time without an offset.
 pub fn time(moment: Moment, manner: Manner) -> String {
     let unknown = if manner == Manner::Queue { "N/A" } else { "Unknown" };
-    let text = moment.map(|moment| moment.to_zoned(TimeZone::system()).strftime("%Y-%m-%dT%H:%M:%S").to_string());
+    let text =
+        moment.map(|moment| moment.to_zoned_datetime(TimeZone::system()).strftime("%Y-%m-%dT%H:%M:%S").to_string());
     text.unwrap_or_else(|| unknown.to_owned())
 }
 

@@ -97,7 +97,11 @@ impl Event {
 impl Row for Event {
     const TABLE: &'static [Column<Self>] = &[
         ("TIME", |event| {
-            or_dash(event.time.map(|time| time.to_zoned(TimeZone::system()).strftime("%b %d %H:%M:%S").to_string()))
+            or_dash(
+                event
+                    .time
+                    .map(|time| time.to_zoned_datetime(TimeZone::system()).strftime("%b %d %H:%M:%S").to_string()),
+            )
         }),
         ("OF", Self::id),
         ("ATTEMPT", |event| or_dash(event.attempt)),

@@ -26,7 +26,8 @@ pub fn from_now(moment: Moment) -> String {
 
 /// Local time with its offset.
 pub fn local(moment: Moment) -> String {
-    let zoned = moment.map(|moment| moment.to_zoned(TimeZone::system()).strftime("%Y-%m-%d %H:%M:%S%:z").to_string());
+    let zoned =
+        moment.map(|moment| moment.to_zoned_datetime(TimeZone::system()).strftime("%Y-%m-%d %H:%M:%S%:z").to_string());
     zoned.unwrap_or_else(|| "-".to_owned())
 }
 

@@ -131,7 +131,7 @@ fn elapsed(text: &str) -> Option<f64> {
 
 /// The seconds since 1970 of a date with its time. Only differences matter, so a time without a zone counts as UTC.
 fn moment(text: &str) -> Option<f64> {
-    let civil = || text.parse::<DateTime>().ok()?.to_zoned(TimeZone::UTC).ok().map(|zoned| zoned.timestamp());
+    let civil = || text.parse::<DateTime>().ok()?.to_zoned_datetime(TimeZone::UTC).ok().map(|zoned| zoned.timestamp());
     let time = text.contains('-').then(|| text.parse::<Timestamp>().ok().or_else(civil))??;
     Some(time.as_millisecond() as f64 / 1e3)
 }

@@ -1,7 +1,7 @@
 //! The value of `--begin`, in the submitter's time zone.
 
 use jiff::{
-    SignedDuration, Timestamp, Zoned,
+    SignedDuration, Timestamp, ZonedDateTime,
     civil::{Date, DateTime, Time},
 };
 
@@ -19,12 +19,12 @@ pub fn begin(text: &str) -> Result<Option<Timestamp>, Malformed> {
     if text.eq_ignore_ascii_case("now") {
         return Ok(None);
     }
-    relative_to(&text.to_ascii_lowercase(), &Zoned::now()).map(Some).ok_or_else(|| {
+    relative_to(&text.to_ascii_lowercase(), &ZonedDateTime::now()).map(Some).ok_or_else(|| {
         Malformed::new(format!("`{text}` is not a time; write e.g. `now+1hour`, `16:00` or `2027-01-05T10:00`"))
     })
 }
 
-fn relative_to(text: &str, now: &Zoned) -> Option<Timestamp> {
+fn relative_to(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
     if let Some(delay) = text.strip_prefix("now+") {
         let (count, unit) = delay.split_at(delay.bytes().take_while(u8::is_ascii_digit).count());
         let (_, seconds) = UNITS.into_iter().find(|(name, _)| unit.strip_suffix('s').unwrap_or(unit) == *name)?;
@@ -40,7 +40,7 @@ fn relative_to(text: &str, now: &Zoned) -> Option<Timestamp> {
         .find_map(|(at, _)| Some(date(&text[..at], now)?.to_datetime(clock(&text[at + 1..])?)));
     joined
         .or_else(|| date(text, now).map(DateTime::from))?
-        .to_zoned(now.time_zone().clone())
+        .to_zoned_datetime(now.time_zone().clone())
         .ok()
         .map(|time| time.timestamp())
 }
@@ -62,7 +62,7 @@ fn clock(text: &str) -> Option<Time> {
 }
 
 /// A date; without a year, the next one with this month and day.
-fn date(text: &str, now: &Zoned) -> Option<Date> {
+fn date(text: &str, now: &ZonedDateTime) -> Option<Date> {
     let today = now.date();
     let parts: Vec<&str> = match text {
         "today" => return Some(today),
@@ -87,7 +87,7 @@ mod tests {
     /// The expected values are those of Slurm 22.05, except for `today`, which is tomorrow there.
     #[test]
     fn start_times_are_read_as_in_slurm() {
-        let now: Zoned = "2026-12-27T00:30:16+00:00[UTC]".parse().unwrap();
+        let now: ZonedDateTime = "2026-12-27T00:30:16+00:00[UTC]".parse().unwrap();
         for (text, expected) in [
             ("now+1hour", Some("2026-12-27T01:30:16Z")),
             ("now+60", Some("2026-12-27T00:31:16Z")),
