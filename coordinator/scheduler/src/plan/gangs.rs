@@ -26,6 +26,7 @@ pub(super) struct Gangs<'s> {
     reserved: BTreeMap<&'s str, GangReservation>,
     /// The pool and zone of the machines that were started for waiting jobs, by job.
     launches: OnceCell<BTreeMap<u64, (&'s str, &'s str)>>,
+    pool_sizes: OnceCell<BTreeMap<&'s str, u32>>,
     /// Jobs that differ only in their number of nodes or their limits share one search for workers.
     sites: BTreeMap<(Shape, &'s str, &'s [Constraint]), Rc<[Site<'s>]>>,
 }
@@ -53,6 +54,9 @@ impl<'s> Planner<'s> {
     /// Starts a multi-node job, or reserves workers for it.
     pub(super) fn serve_gang(&mut self, head: &Head<'s>) -> Turn {
         let ask = &*head.bucket.ask;
+        if self.pool_sizes().values().all(|most| *most < ask.nodes) {
+            return Turn::Blocked;
+        }
         // The job has claimed the room of evicted tasks.
         if self.pending(head) == 0 {
             return Turn::Reserved;
@@ -60,7 +64,7 @@ impl<'s> Planner<'s> {
         if self.room(head.bucket, ask.shape()) < u64::from(ask.nodes) {
             return Turn::Blocked;
         }
-        let sites = self.sites(ask);
+        let sites = if self.needs_search(head) { self.sites(ask) } else { Rc::default() };
         let placements = sites.iter().filter_map(|site| self.free_workers(head, site));
         let cost = |workers: &Vec<usize>| {
             let liking: usize = workers.iter().map(|at| ask.liking(self.workers[*at].about)).sum();
@@ -85,6 +89,24 @@ impl<'s> Planner<'s> {
         let sessions = workers.iter().map(|at| self.workers[*at].session).collect();
         self.gangs.grants.push(GrantGang { job_id, sessions });
         self.count_grants(head, workers.len() as u32, 0, false);
+    }
+
+    /// An upper bound on the number of workers that each pool has or could get.
+    fn pool_sizes(&self) -> &BTreeMap<&'s str, u32> {
+        self.gangs.pool_sizes.get_or_init(|| {
+            let mut sizes: BTreeMap<_, _> = self.state.pools.iter().map(|(name, pool)| (&**name, pool.max)).collect();
+            self.workers.iter().for_each(|worker| *sizes.entry(worker.about.pool.as_str()).or_default() += 1);
+            sizes
+        })
+    }
+
+    /// Whether a job might start or have a reservation. This spares most waiting jobs the matching of labels.
+    fn needs_search(&self, head: &Head<'s>) -> bool {
+        let (id, ask) = (head.turn.1, &head.bucket.ask);
+        let is_open =
+            |pool: &str| self.gangs.reserved.get(pool).is_some_and(|kept| kept.job == id) || self.may_reserve(id, pool);
+        self.pool_sizes().iter().any(|(pool, most)| *most >= ask.nodes && is_open(pool))
+            || self.workers.iter().filter(|worker| ask.shape().fits(&worker.free)).count() >= ask.nodes as usize
     }
 
     fn sites(&mut self, ask: &'s Requirements) -> Rc<[Site<'s>]> {

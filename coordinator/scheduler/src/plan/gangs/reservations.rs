@@ -97,7 +97,7 @@ impl<'s> Planner<'s> {
     }
 
     /// Whether a pool's reservation is free for a job. Machines that were started for a job go to that job.
-    fn may_reserve(&self, id: u64, pool: &str) -> bool {
+    pub(super) fn may_reserve(&self, id: u64, pool: &str) -> bool {
         let launches = self.launches();
         match self.gangs.reserved.get(pool) {
             Some(kept) => self.state.stands_before(id, kept.job) && !launches.contains_key(&kept.job),
