@@ -6,7 +6,7 @@ use proto::v1::Job;
 
 use super::{Args, announce, plan, settle};
 use crate::{
-    commands::wait,
+    commands::{schedule, wait},
     context::Context,
     failure::Failure,
     globals::Format,
@@ -16,6 +16,14 @@ use crate::{
 
 /// Submits what the file says, and waits if asked to.
 pub async fn run(file: &Path, flow: Flow, args: Args, context: &Context) -> Result<u8, Failure> {
+    if flow.schedule.is_some() {
+        let unusable = [("wait", args.wait), ("follow", args.follow), ("request-id", args.request_id.is_some())];
+        if let Some((option, _)) = unusable.into_iter().find(|(_, given)| *given) {
+            return Err(Failure::usage(option, format!("{} sets a schedule, and submits no job now", file.display()))
+                .hint("leave the option out; `millgrid schedule run` starts a run at once"));
+        }
+        return schedule::set_from_file(flow, args.plan, context).await;
+    }
     let jobs = &flow.jobs;
     let several = jobs.len() > 1;
     if several && args.follow {
