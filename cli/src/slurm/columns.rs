@@ -219,7 +219,7 @@ pub fn value(line: &Line, column: Column, manner: Manner) -> String {
         }
         Column::Elapsed => span(elapsed(line)),
         Column::ElapsedSeconds => elapsed(line).as_secs().to_string(),
-        Column::Eligible => time(moment(job.create_time).max(moment(spec.and_then(|spec| spec.not_before))), manner),
+        Column::Eligible => time(moment(job.create_time).max(moment(job.not_before)), manner),
         Column::End => time(times(line).1, manner),
         Column::ExitCode => exit_code(line),
         Column::Features => {

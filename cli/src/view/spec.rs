@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use super::{
     some,
-    times::{Moment, moment, seconds},
+    times::seconds,
     worker::{cpus, memory},
 };
 use crate::grammar::{duration, words::Word};
@@ -27,7 +27,6 @@ pub struct Spec {
     procs: Option<u32>,
     launch: Option<&'static str>,
     ready_time: Option<f64>,
-    not_before: Moment,
     alternatives: Vec<Resources>,
     constraints: Vec<Constraint>,
     licenses: BTreeMap<String, u32>,
@@ -168,7 +167,6 @@ impl From<&v1::JobSpec> for Spec {
             launch: some(spec.nodes).map(|_| if spec.launch() == v1::Launch::First { "first" } else { "each" }),
             ready_time: some(spec.nodes)
                 .map(|_| span(&spec.ready_time).unwrap_or(proto::limits::READY_MS as f64 / 1000.0)),
-            not_before: moment(spec.not_before),
             alternatives: spec.alternatives.iter().map(|one| (*one).into()).collect(),
             constraints: spec.constraints.iter().map(constraint).collect(),
             licenses: spec.licenses.clone(),

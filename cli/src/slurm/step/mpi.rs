@@ -13,6 +13,7 @@ use proto::secrets::is_variable;
 
 use super::{
     Step,
+    layout::Layout,
     processes::{self, Member},
     remote::{self, Orders},
 };
@@ -81,8 +82,7 @@ pub fn member(mpiexec: &Path, step: &Step) -> Result<Member, Failure> {
         command.args(["--oversubscribe", "--bind-to", "none", "--allow-run-as-root"]);
     }
     if has_nodes {
-        let slots = (0..).zip(&step.layout.nodes).map(|(at, node)| (&node.name, step.layout.ranks(at).count()));
-        let hosts = slots.map(|(name, count)| format!("{name}:{count}")).collect::<Vec<_>>().join(",");
+        let hosts = hosts(&step.layout);
         if is_open_mpi {
             command.args(["--host", &hosts]).args(names.iter().flat_map(|name| ["-x", name]));
         } else {
@@ -97,6 +97,19 @@ pub fn member(mpiexec: &Path, step: &Step) -> Result<Member, Failure> {
     }
     command.arg(FLAG).arg(Orders::write(step, directories)?);
     Ok(Member::Launcher { command, header: String::new(), first_rank: 0 })
+}
+
+/// `ADDRESS:PROCESSES,...`. Nodes that share an address are joined, since Open MPI refuses one that is listed twice.
+fn hosts(layout: &Layout) -> String {
+    let mut slots: Vec<(&str, usize)> = Vec::new();
+    for (position, node) in (0..).zip(&layout.nodes) {
+        let count = layout.ranks(position).count();
+        match slots.iter_mut().find(|(name, _)| *name == node.name) {
+            Some((_, known)) => *known += count,
+            None => slots.push((&node.name, count)),
+        }
+    }
+    slots.iter().map(|(name, count)| format!("{name}:{count}")).collect::<Vec<_>>().join(",")
 }
 
 /// Runs the process of the rank that `mpiexec` has given to this one.
