@@ -29,7 +29,7 @@ use crate::{
     history::{Counts, Fetcher, Files},
     insights::{self, Series},
     telemetry::audit,
-    threads::{activity::Duty, core, digests, history, inbox::Inbox, log, replica, snapshots, watchdog},
+    threads::{activity::Duty, calendar, core, digests, history, inbox::Inbox, log, replica, snapshots, watchdog},
 };
 
 /// The folder of the history, in the data directory.
@@ -153,6 +153,8 @@ pub(super) fn start(
     threads.push(handle);
     let (to_audit, handle) = audit::start(audit::Files::of(&config.data_dir))?;
     threads.push(handle);
+    let (to_calendar, handle) = calendar::start(Arc::clone(&inbox))?;
+    threads.push(handle);
     let (to_digests, handle) = digests::start(Arc::clone(&inbox))?;
     threads.push(handle);
     let series = Series::open(&config.data_dir);
@@ -187,6 +189,7 @@ pub(super) fn start(
         lives,
         replica: to_replica.clone(),
         snapshots: to_snapshots.clone(),
+        calendar: to_calendar,
         digests: to_digests,
         insights: to_insights,
         audit: to_audit,
