@@ -106,6 +106,7 @@ impl State {
     /// All reasons that keep the queued tasks of a job, or one of them, from being granted now.
     fn reasons(&self, id: u64, job: &Job, ordinal: Option<u32>, pools: &[Pool]) -> Vec<Reason> {
         let mut reasons = self.reasons_of_dependencies(job, ordinal);
+        reasons.extend(job.reason_of_delay());
         if job.held {
             let advice = format!("release it with `millgrid job release {id}`");
             reasons.push(reason(WaitReason::Held, 0, "the job is held", advice));

@@ -8,7 +8,7 @@ use proto::{
     v1::{AttemptKey, Cause, RoleBinding, SecretGrant},
 };
 
-use crate::{Rejection, requests::Note};
+use crate::{Rejection, ScheduleOutcome, requests::Note};
 
 /// The verdict on one item of a session's report.
 pub use proto::v1::acknowledged::Outcome as Verdict;
@@ -86,6 +86,8 @@ pub enum Outcome {
     Revocation(String),
     /// A pool was made, changed or deleted.
     Pool(String),
+    /// A schedule was set, paused, resumed, backfilled, deleted or fired.
+    Schedule(ScheduleOutcome),
     /// A secret was granted to somebody, or taken back.
     Secret(SecretGrant),
     /// The number of items that took effect (grants, publications, timers, ...); stale items were skipped.

@@ -14,6 +14,7 @@ impl State {
         let reason = job.extra.as_deref().and_then(|extra| extra.reason.as_deref()).unwrap_or_default();
         let summary = match job.state() {
             JobState::Unspecified => String::new(),
+            JobState::Waiting if job.not_before_ms().is_some() => format!("job {id} waits{}", because(reasons)),
             JobState::Waiting => format!("job {id} waits for other jobs{}", because(reasons)),
             JobState::Queued => format!("job {id} is queued{}", because(reasons)),
             JobState::Running => {
@@ -52,6 +53,7 @@ impl State {
         let cause = Cause::try_from(task.cause).unwrap_or_default();
         match state_of(job, ordinal) {
             TaskState::Unspecified => String::new(),
+            TaskState::Waiting if job.not_before_ms().is_some() => format!("{name} waits{}", because(reasons)),
             TaskState::Waiting => format!("{name} waits for other jobs{}", because(reasons)),
             TaskState::Queued => format!("{name} is queued{}", because(reasons)),
             TaskState::Leased => format!("{name} is leased to worker `{}`, which has not started it yet", task.worker),

@@ -6,6 +6,7 @@
 mod bridge;
 mod detail;
 mod ends;
+mod slots;
 mod traces;
 
 use std::{sync::Arc, time::Duration};
@@ -17,6 +18,7 @@ use tracing::{info, warn};
 use self::{
     bridge::{Bridge, Entry},
     ends::Reader,
+    slots::SkippedSlot,
     traces::Collector,
 };
 use crate::cluster::member::{Member, Running};
@@ -91,12 +93,13 @@ impl Sender {
     async fn round(&mut self, running: &Running) -> Result<(), NotSent> {
         let grid = running.cluster_id();
         if self.unsent.is_empty() {
-            let Some(ends) = self.reader.next(running.core.inbox()).await? else {
+            let Some((ends, slots)) = self.reader.next(running.core.inbox()).await? else {
                 sleep(PAUSE).await;
                 return Ok(());
             };
             if let Some(bridge) = &self.bridge {
                 self.unsent = ends.iter().map(|end| bridge.entry(grid, end)).collect();
+                self.unsent.extend(slots.iter().map(|slot| bridge.entry_of(SkippedSlot::KIND, &slot.detail(grid))));
             }
             if let Some(collector) = &mut self.collector {
                 collector.send(grid, &ends).await;

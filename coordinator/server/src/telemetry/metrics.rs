@@ -109,6 +109,13 @@ const GAUGES: &[(&str, &str, Value)] = &[
     ("wall_clock_off_seconds", "By how much this machine's clock differs from that of the grid", |member| {
         member.figures().clock_off_ms / 1_000
     }),
+    ("schedules", "Schedules, paused ones included", |member| member.figures().schedules.schedules),
+    ("schedules_stalled", "At the leader: schedules that are not paused and can't fire", |member| {
+        member.figures().schedules.stalled
+    }),
+    ("wall_clock_untrusted", "At the leader: 1 while clocks that differ or have jumped hold up schedules", |member| {
+        member.figures().schedules.clock_untrusted & member.figures().leading
+    }),
     ("commands_waiting_bytes", "Bytes of commands that wait for an entry", |member| member.figures().waiting_bytes),
 ];
 
@@ -122,6 +129,10 @@ const COUNTERS: &[(&str, &str, Value)] = &[
     ("tasks_granted", "Tasks granted to workers by this leader", |member| member.figures().granted_tasks),
     ("wall_clock_jumps", "How often this machine's clock was set to another time", |member| {
         member.figures().clock_jumps
+    }),
+    ("schedule_runs", "Runs that schedules have started", |member| member.figures().schedules.runs),
+    ("schedule_slots_skipped", "Slots of schedules that got no run; missed slots in a row count as one", |member| {
+        member.figures().schedules.skipped_slots
     }),
     ("backup_failures", "Failed tries of this coordinator to make a backup", |member| member.backup_health.failures()),
     ("snapshots_stored", "Snapshots stored since the start", |member| member.figures().snapshots),

@@ -44,8 +44,13 @@ impl Bridge {
     /// An end as an entry of a request.
     pub fn entry(&self, grid: &str, end: &End) -> Entry {
         let kind = if end.task.is_some() { "Millgrid Task Ended" } else { "Millgrid Job Ended" };
+        self.entry_of(kind, &detail(grid, end))
+    }
+
+    /// An entry with this `detail-type` and `detail`.
+    pub fn entry_of(&self, kind: &str, detail: &serde_json::Value) -> Entry {
         let entry = Entry::builder().event_bus_name(&self.bus.arn).source("millgrid").detail_type(kind);
-        entry.detail(detail(grid, end).to_string()).build()
+        entry.detail(detail.to_string()).build()
     }
 
     /// Sends each entry once. Entries that were not taken stay in `entries`, and the error says why for one of them.

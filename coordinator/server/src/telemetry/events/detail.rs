@@ -57,7 +57,7 @@ pub fn since_epoch(time: Timestamp) -> Duration {
     Duration::new(time.seconds.clamp(0, LAST_SECOND) as u64, time.nanos.clamp(0, 999_999_999) as u32)
 }
 
-fn time(time: Option<Timestamp>) -> Option<String> {
+pub fn time(time: Option<Timestamp>) -> Option<String> {
     time.map(|time| humantime::format_rfc3339_millis(UNIX_EPOCH + since_epoch(time)).to_string())
 }
 
@@ -65,7 +65,7 @@ fn cause(cause: Cause) -> Option<String> {
     (cause != Cause::Unspecified).then(|| word(cause.as_str_name(), "CAUSE_"))
 }
 
-fn word(name: &str, prefix: &str) -> String {
+pub fn word(name: &str, prefix: &str) -> String {
     name.trim_start_matches(prefix).to_ascii_lowercase()
 }
 

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use proto::v1::{Job, Task};
-use scheduler::{Detail, State, Unsent};
+use scheduler::{Detail, Notice, State, Unsent};
 use tokio::task::spawn_blocking;
 
-use super::NotSent;
+use super::{NotSent, slots::SkippedSlot};
 use crate::threads::inbox::Inbox;
 
 /// Ends in one round.
@@ -33,11 +33,18 @@ impl Reader {
     }
 
     /// The next round; absent when nothing waits. An error leaves the cursor where it was.
-    pub async fn next(&mut self, inbox: &Inbox) -> Result<Option<Vec<End>>, NotSent> {
+    pub async fn next(&mut self, inbox: &Inbox) -> Result<Option<(Vec<End>, Vec<SkippedSlot>)>, NotSent> {
         // The channel closes only when the process is ending.
         let Ok(state) = inbox.ask_state().await else { return Ok(None) };
-        let (positions, mut round): (Vec<u64>, Vec<Unsent>) = state.outbox().since(self.position).take(ROUND).unzip();
-        let Some(last) = positions.last() else {
+        let (mut round, mut slots, mut last) = (Vec::new(), Vec::new(), None);
+        for (position, notice) in state.outbox().since(self.position).take(ROUND) {
+            last = Some(position);
+            match notice {
+                Notice::End(end) => round.push(end),
+                Notice::Slot { schedule, run } => slots.extend(SkippedSlot::read(&state, schedule, run)),
+            }
+        }
+        let Some(last) = last else {
             self.moved = None;
             return Ok(None);
         };
@@ -57,7 +64,7 @@ impl Reader {
             ends.extend(self.moved.iter().flat_map(|(_, alone)| read(alone, of_job)));
         }
         self.position = last + 1;
-        Ok(Some(ends))
+        Ok(Some((ends, slots)))
     }
 }
 
