@@ -59,6 +59,7 @@ mod retries;
 mod reuse;
 mod rights;
 mod sandbox;
+mod schedules;
 mod screens;
 mod scripts;
 mod sharing;

@@ -7,5 +7,6 @@ mod images;
 mod making;
 mod nodes;
 mod outages;
+mod schedules;
 mod shipping;
 mod slurm_clients;
