@@ -100,10 +100,10 @@ pub fn progress(job: &Job, width: usize) -> String {
     format!("[{bar}] {}%", counts[..3].iter().sum::<u64>() * 100 / all)
 }
 
-/// The groups of failures.
+/// The groups of failures. Nodes that were only stopped because of another come last.
 pub fn largest_first(job: &Job) -> Vec<&FailureGroup> {
     let mut groups: Vec<_> = job.failures.iter().collect();
-    groups.sort_by_key(|group| Reverse(group.count));
+    groups.sort_by_key(|group| (group.cause() == Cause::Gang, Reverse(group.count)));
     groups
 }
 

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use proto::{
     internal::{
-        AssignPublications, Dependency, GrantRun, GrantTasks, JobSubmission, PutBlob, Refusal, Request, RevokeToken,
-        StreamJobs, SubmitJobs, UseToken, assign_publications::Assignment, command::Command as C, dependency::On,
-        stream_jobs,
+        AssignPublications, Dependency, GrantRun, GrantTasks, JobSubmission, Preempt, PutBlob, Refusal, Request,
+        RevokeToken, StreamJobs, SubmitJobs, UseToken, assign_publications::Assignment, command::Command as C,
+        dependency::On, preempt::Claim, stream_jobs,
     },
     v1::{Cause, Constraint, DependencyCondition, JobSpec, ParentTask, Resources, RetryRule},
 };
@@ -23,6 +23,7 @@ fn meaning(verb: &str) -> (&str, &'static [&'static str]) {
     match verb {
         "cancel" => ("CancelTasks", &[]),
         "retry" => ("RetryTasks", &[]),
+        "requeue" => ("RequeueTasks", &[]),
         "hold" => ("SetHold", &["hold"]),
         "release" => ("SetHold", &[]),
         "remove" => ("RemoveJob", &[]),
@@ -93,6 +94,13 @@ pub fn read(text: &str, state: &State) -> Option<C> {
             let (job_id, ahead, alternative) = (number("job"), line.flag("ahead"), number("alternative") as u32);
             let run = |tasks| GrantRun { session, job_id, tasks: Some(tasks), ahead, alternative };
             C::GrantTasks(GrantTasks { runs: line.get("tasks").into_iter().flat_map(positions).map(run).collect() })
+        }
+        "claim" => {
+            let victim = |key: &str| Line::new(&format!("victim task={key}")).attempt();
+            let victims = word("victims").split(',').map(victim).collect();
+            let claim =
+                Claim { job_id: number("job"), sessions: line.numbers("sessions"), victims, ..Claim::default() };
+            C::Preempt(Preempt { releases: Vec::new(), claims: vec![claim] })
         }
         "assign" => C::AssignPublications(AssignPublications {
             assignments: vec![Assignment { attempt: Some(line.attempt()), session }],

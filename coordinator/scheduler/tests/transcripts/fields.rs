@@ -113,6 +113,7 @@ fn one(field: &FieldDescriptor, text: &str) -> Value {
             let machine = || Machine { id: text.to_owned(), boot: String::new(), host: format!("host-{text}") };
             match kind.name() {
                 "OrdinalRange" => part.transcode_from(&positions(text)[0]).unwrap(),
+                "Duration" => part.set_field_by_name("seconds", Value::I64(milliseconds(text) as i64 / 1_000)),
                 "Machine" => part.transcode_from(&machine()).unwrap(),
                 _ => {
                     for (field, text) in kind.fields().zip(text.split_terminator(':')) {

@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use proto::{
-    internal::{AssignPublications, Command, Entry, GrantTasks, Reserve, WorkerReport, command},
+    internal::{AssignPublications, Command, Entry, GrantTasks, Preempt, Reserve, WorkerReport, command},
     v1::{
         AttemptKey, Capacity, Cause, Ended, License, Manifest, ManifestEntry, NodeReady, PublicationFailed, Published,
         QueueUse, Report, ReportItem, Returned, Started, report_item::Item,
@@ -117,6 +117,9 @@ impl World {
         }
         if let Some(reserve) = planned.gang_reservations.into_iter().next() {
             return Some(command::Command::ReserveGang(reserve));
+        }
+        if planned.grants.is_empty() && planned.preempt != Preempt::default() {
+            return Some(command::Command::Preempt(planned.preempt));
         }
         // Reservations are a separate command, so they are applied only by a `plan` line that grants nothing.
         if planned.grants.is_empty() && !planned.reservations.is_empty() {
@@ -289,6 +292,21 @@ impl World {
             }
             "runs" => schedules::runs(&state, line),
             "restore" => "ok".to_owned(),
+            "wake" => {
+                let heard = state.sessions().map(|session| session.id).collect();
+                format!("{:?}", plan(&state, &heard, &Cursor::default(), usize::MAX).wake_ms)
+            }
+            "dry-run" => {
+                let plan = state.plan_job(&commands::submission(&line.without(&["dry-run"]).join(" ")), &pools);
+                let reasons = render::list(plan.reasons.into_iter().map(|one| one.detail), "; ");
+                format!("{} start, {} victims: {reasons}", plan.tasks_startable_now, plan.victims)
+            }
+            "losses" => {
+                let (queue, job) = (state.queue(line.get("name").unwrap()).unwrap(), state.job(job).unwrap());
+                let words = |evictions: u64, seconds: f64| format!("{evictions} evictions, {seconds} s");
+                let queue = words(queue.evictions, queue.lost_cpu_seconds);
+                format!("queue: {queue}; job: {}", words(job.evictions, job.lost_cpu_seconds))
+            }
             "timer" => format!("{:?}", state.next_timer_ms()),
             verb => panic!("unknown verb: {verb}"),
         }

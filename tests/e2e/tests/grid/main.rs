@@ -49,6 +49,7 @@ mod operations;
 mod outages;
 mod partitions;
 mod pools;
+mod preemption;
 mod queues;
 mod readme;
 mod reclaims;

@@ -27,7 +27,7 @@ fn every_console_block_of_the_user_guide_does_what_it_shows() {
 
 #[test]
 fn every_console_block_about_queues_does_what_it_shows() {
-    check(&["docs/operate/queues.md"]);
+    check(&["docs/operate/queues.md", "docs/operate/preemption.md"]);
 }
 
 #[test]
