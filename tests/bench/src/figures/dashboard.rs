@@ -113,13 +113,14 @@ async fn slowest_page(grid: &Loaded, array: u64) -> anyhow::Result<f64> {
     let mut server = grid.grid.command(["ui", "--no-browser", "--port", "0"]).stdout(Stdio::piped()).spawn()?;
     let mut link = String::new();
     let read = server.stdout.take().map(|stdout| BufReader::new(stdout).read_line(&mut link));
-    let mut node = tokio::process::Command::new("node");
-    node.args(["tests/load-times.ts", link.trim(), &array.to_string()]).current_dir(sources).kill_on_drop(true);
-    let output = tokio::time::timeout(PATIENCE, node.output()).await;
+    let mut npm = tokio::process::Command::new("npm");
+    npm.args(["run", "--silent", "load-times", "--", link.trim(), &array.to_string()]);
+    npm.current_dir(sources).kill_on_drop(true);
+    let output = tokio::time::timeout(PATIENCE, npm.output()).await;
     server.kill()?;
     server.wait()?;
     read.transpose()?;
-    let output = output.context("the browser doesn't come to an end")?.context("can't run node")?;
+    let output = output.context("the browser doesn't come to an end")?.context("can't run npm")?;
     ensure!(output.status.success(), "the browser failed: {}", String::from_utf8_lossy(&output.stderr));
     let times: std::collections::BTreeMap<String, f64> = serde_json::from_slice(&output.stdout)?;
     times.iter().for_each(|(page, took)| eprintln!("  page {page}: {took:.0} ms"));

@@ -11,9 +11,9 @@ use std::{
 
 use anyhow::Context;
 use proto::v1::{
-    Acknowledged, AttemptKey, Capacity, Cause, CoordinatorMessage, Ended, Instructions, OpenSession, Renew, Report,
-    ReportItem, SessionOpened, WorkerMessage, acknowledged::Outcome, coordinator_message, open_session, report_item,
-    worker_message, worker_session_service_client::WorkerSessionServiceClient,
+    Acknowledged, AttemptKey, Capacity, Cause, CoordinatorMessage, Ended, Instructions, LogData, OpenSession, Renew,
+    Report, ReportItem, SessionOpened, WorkerMessage, acknowledged::Outcome, coordinator_message, open_session,
+    report_item, worker_message, worker_session_service_client::WorkerSessionServiceClient,
 };
 use tokio::{
     sync::mpsc,
@@ -225,8 +225,12 @@ impl Worker {
                         // No task of the load reads anything.
                         Some(coordinator_message::Message::Input(_) | coordinator_message::Message::Exec(_)) => {}
                         Some(coordinator_message::Message::Ended(_)) => return End::Session,
-                        // There are no logs to read.
-                        Some(coordinator_message::Message::ReadLog(_)) | None => {}
+                        Some(coordinator_message::Message::ReadLog(read)) => {
+                            // Every log is empty. A closed stream is noticed by its reader.
+                            let empty = LogData { request: read.request, end: true, ..LogData::default() };
+                            let _ = up.send(message(worker_message::Message::LogData(empty)));
+                        }
+                        None => {}
                     }
                 }
                 _ = renewals.tick() => {

@@ -66,18 +66,23 @@ pub fn all(job_id: u64) -> Vec<Page> {
             "job",
             vec![
                 job(),
-                every(3, v1::GetTaskMapRequest { job_id, ..Default::default() }),
+                every(3, v1::GetTaskMapRequest { job_id, cells: 2_500, ..Default::default() }),
                 every(10, v1::GetJobUsageRequest { job_id }),
-                every(5, v1::GetFlowRequest { job_id, max_jobs: 0 }),
+                every(5, v1::ExplainJobRequest { job_id, index: None }),
+                every(5, v1::ListProgressRequest { job_ids: vec![job_id], ..Default::default() }),
             ],
         ),
-        page("tasks", vec![job(), every(3, v1::ListTasksRequest { job_id, page_size: 100, ..Default::default() })]),
+        page(
+            "tasks",
+            vec![job(), every(3, v1::ListTasksRequest { job_id, page_size: 100, rows: true, ..Default::default() })],
+        ),
         page("timeline", vec![job(), every(5, v1::GetTimelineRequest { job_id, ..Default::default() })]),
         page(
             "queues",
             vec![
                 every(3, v1::ListQueuesRequest::default()),
                 every(10, v1::ListLicensesRequest::default()),
+                series(v1::SeriesScope::Grid),
                 series(v1::SeriesScope::Queue),
             ],
         ),
