@@ -275,6 +275,7 @@ fn banner(state: &State, record: &Record, leader: &str) -> String {
     if !named.is_empty() {
         lines.push(format!(" use:  eval \"$(millgrid dev env{named})\""));
     }
+    lines.push(" see:  millgrid ui      (the dashboard, in your browser)".to_owned());
     lines.push(format!(
         " try:  millgrid run -- echo hello      millgrid submit --array 0-99 -- sleep 1      millgrid dev kill leader{named}"
     ));
