@@ -67,7 +67,7 @@ enum Command {
     },
     /// Run the whole grid on one thread from a seed, with faults
     Simulate {
-        /// --seed S, --seeds N, --minutes M, --plant BUG, --plant list, --twice
+        /// --seed S, --seeds N, --minutes M, --plant BUG, --plant list, --scenario NAME, --twice
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },

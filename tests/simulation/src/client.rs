@@ -27,6 +27,8 @@ pub(crate) struct Client {
     pub(crate) coordinator: usize,
     pub(crate) operation: Option<Operation>,
     pub(crate) operations: u64,
+    /// Requests that the client still has to make once the faults have ended.
+    pub(crate) last_requests: Vec<Request>,
 }
 
 /// A client's request, across all its retries.
@@ -59,7 +61,13 @@ pub(crate) type Known = BTreeMap<u64, Facts>;
 
 impl Client {
     pub(crate) fn new(number: usize) -> Self {
-        Self { name: format!("client-{number}"), coordinator: number % 3, operation: None, operations: 0 }
+        Self {
+            name: format!("client-{number}"),
+            coordinator: number % 3,
+            operation: None,
+            operations: 0,
+            last_requests: Vec::new(),
+        }
     }
 
     /// Picks the client's next operation at random.
@@ -130,6 +138,12 @@ impl Client {
         self.set_about(request, false, now_us);
     }
 
+    /// Begins an operation that is repeated until it is answered.
+    pub(crate) fn insist(&mut self, request: Request, now_us: u64) {
+        self.operations += 1;
+        self.set_about(request, true, now_us);
+    }
+
     fn set_about(&mut self, request: Request, stubborn: bool, now_us: u64) {
         self.operation = Some(Operation { number: self.operations, request, begun_us: now_us, stubborn, call: None });
     }
@@ -172,9 +186,9 @@ impl Client {
 }
 
 /// Queues that jobs are submitted to; the first is always there.
-const QUEUES: [&str; 3] = ["default", "a", "b"];
+pub(crate) const QUEUES: [&str; 3] = ["default", "a", "b"];
 /// A license, and how many of it there are at least: no task needs more.
-const LICENSE: &str = "x";
+pub(crate) const LICENSE: &str = "x";
 const LICENSES: u64 = 2;
 
 fn spec(id: &str, jobs: &[u64], random: &mut Random) -> JobSpec {
@@ -230,6 +244,6 @@ fn spec(id: &str, jobs: &[u64], random: &mut Random) -> JobSpec {
     }
 }
 
-fn prost_duration(millis: u64) -> proto::Duration {
+pub(crate) fn prost_duration(millis: u64) -> proto::Duration {
     proto::Duration { seconds: (millis / 1_000) as i64, nanos: (millis % 1_000 * 1_000_000) as i32 }
 }

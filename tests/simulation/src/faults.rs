@@ -1,8 +1,8 @@
 //! The choice and timing of injected faults.
 
 use bytes::Bytes;
-use proto::internal::{Command, NoteSilence, WorkerReport, command};
-use proto::v1::{AttemptKey, Report, ReportItem};
+use proto::internal::{Caller, Command, FireSchedule, NoteSilence, WorkerReport, command};
+use proto::v1::{AttemptKey, Report, ReportItem, Role, RunTrigger};
 use scheduler::{Instruction, State};
 
 use crate::{
@@ -177,6 +177,7 @@ fn prolong(paused_until_us: &mut u64, until_us: u64) {
 pub(crate) fn tamper(plant: Option<Plant>, data: &Bytes, state: &State) -> Option<Bytes> {
     let plant = plant.filter(|plant| plant.tampers())?;
     let mut entry = proto::entry::decode(data).ok()?;
+    let mut repeats = Vec::new();
     for command in &mut entry.commands {
         match &mut command.command {
             Some(command::Command::SubmitJobs(submit)) if plant == Plant::RequestIdsIgnored => {
@@ -185,6 +186,20 @@ pub(crate) fn tamper(plant: Option<Plant>, data: &Bytes, state: &State) -> Optio
                 }
             }
             Some(command::Command::CreateQueue(create)) if plant == Plant::WeightsIgnored => create.settings = None,
+            Some(command::Command::SubmitJobs(submit)) if plant == Plant::PartialGrant => {
+                for job in submit.jobs.iter_mut().filter(|job| job.nodes > 1) {
+                    (job.nodes, job.launches_first, job.ready_time_ms, job.is_array) = (0, false, 0, true);
+                }
+            }
+            Some(command::Command::CreateQueue(create)) if plant == Plant::GuaranteeIgnored => {
+                create.settings.iter_mut().for_each(|settings| settings.guaranteed_running = None);
+            }
+            Some(command::Command::FireSchedule(fire)) if plant == Plant::SlotFiredTwice => {
+                let name = fire.request.as_ref().map(|request| request.owner.clone()).unwrap_or_default();
+                let caller = Some(Caller { name, role: Role::Client.into(), ..Caller::default() });
+                let again = FireSchedule { trigger: RunTrigger::Manual.into(), waited: false, caller, ..fire.clone() };
+                repeats.push(Command { command: Some(command::Command::FireSchedule(again)) });
+            }
             Some(command::Command::GrantTasks(grant)) if plant == Plant::GrantsLost => {
                 let favoured = state.sessions().map(|session| session.id).next();
                 grant.runs.retain(|run| Some(run.session) == favoured);
@@ -204,6 +219,7 @@ pub(crate) fn tamper(plant: Option<Plant>, data: &Bytes, state: &State) -> Optio
             _ => {}
         }
     }
+    entry.commands.extend(repeats);
     Some(proto::entry::encode(&entry))
 }
 

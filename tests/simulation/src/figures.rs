@@ -45,6 +45,12 @@ pub struct Figures {
     pub requeues: u64,
     /// Ends that were sent from the outbox.
     pub sent: u64,
+    /// Grants of multi-node jobs.
+    pub gangs: u64,
+    /// Attempts that were evicted.
+    pub evictions: u64,
+    /// Slots that had a run.
+    pub slots: u64,
     /// Changes of leader.
     pub leaders: u64,
 }
@@ -73,6 +79,9 @@ impl AddAssign for Figures {
         self.removed += other.removed;
         self.requeues += other.requeues;
         self.sent += other.sent;
+        self.gangs += other.gangs;
+        self.evictions += other.evictions;
+        self.slots += other.slots;
         self.leaders += other.leaders;
     }
 }
@@ -86,7 +95,8 @@ impl fmt::Display for Figures {
             "{} seeds, {:.1} simulated minutes, {faults} faults of {} kinds ({}); {} acknowledged, {} lost; {} ends, \
              {} twice; {} fenced; {} reads checked; {} digests equal, {} of whole states; {} minutes fair, {} repaid; \
              {} jobs moved to the history, {} reads of it, {} segments fetched; {} disks lost, {} \
-             replaced; {} jobs removed, {} requeues, {} events sent; {} leaders",
+             replaced; {} jobs removed, {} requeues, {} events sent; {} multi-node grants, {} evictions, {} slots \
+             run; {} leaders",
             self.seeds,
             self.simulated_ms as f64 / 60_000.0,
             self.faults.len(),
@@ -109,6 +119,9 @@ impl fmt::Display for Figures {
             self.removed,
             self.requeues,
             self.sent,
+            self.gangs,
+            self.evictions,
+            self.slots,
             self.leaders,
         )
     }

@@ -10,12 +10,14 @@
 mod call;
 mod client;
 mod faults;
+mod features;
 mod figures;
 mod member;
 mod network;
 mod oracle;
 mod plant;
 mod random;
+mod scenario;
 mod store;
 mod worker;
 mod workload;
@@ -24,9 +26,15 @@ mod world;
 pub use figures::Figures;
 pub use oracle::Violation;
 pub use plant::Plant;
+pub use scenario::Scenario;
 pub use world::{Run, World};
 
 /// Runs one seed: a time with faults, then healing, then the wait for every job's end.
 pub fn run(seed: u64, plant: Option<Plant>) -> Run {
     World::new(seed, plant).run()
+}
+
+/// Plays a scenario with one seed. `slots` is the length of [`Scenario::Slots`].
+pub fn play(scenario: Scenario, seed: u64, slots: u64, plant: Option<Plant>) -> Run {
+    World::scripted(seed, plant).play(scenario, slots)
 }

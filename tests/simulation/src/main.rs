@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::{Parser, ValueEnum};
-use simulation::{Figures, Plant};
+use simulation::{Figures, Plant, Scenario};
 
 /// Runs a whole grid on one thread, from a seed, with faults.
 #[derive(Debug, Parser)]
@@ -21,6 +21,12 @@ struct Arguments {
     /// Plant a bug, which must be found; `list` prints their names.
     #[arg(long, value_name = "BUG")]
     plant: Option<String>,
+    /// Play this scenario in place of random work and faults; with one seed, unless more are asked for.
+    #[arg(long)]
+    scenario: Option<Scenario>,
+    /// The number of slots in the scenario `slots`.
+    #[arg(long, default_value_t = 1_000, requires = "scenario")]
+    slots: u64,
     /// Run each seed twice and compare the histories.
     #[arg(long)]
     twice: bool,
@@ -40,11 +46,15 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
+    let run_seed = |seed| match arguments.scenario {
+        Some(scenario) => simulation::play(scenario, seed, arguments.slots, plant),
+        None => simulation::run(seed, plant),
+    };
     let mut figures = Figures::default();
     for seed in arguments.seed.unwrap_or(0).. {
-        let run = simulation::run(seed, plant);
+        let run = run_seed(seed);
         let broken = run.violation.clone().or_else(|| {
-            let again = arguments.twice.then(|| simulation::run(seed, plant))?;
+            let again = arguments.twice.then(|| run_seed(seed))?;
             (again.history != run.history).then(|| simulation::Violation {
                 invariant: "determinism",
                 detail: "the same seed had two histories".to_owned(),
@@ -54,7 +64,9 @@ fn main() -> ExitCode {
         if let Some(violation) = broken {
             println!("violated {violation}");
             let planted = plant.map(|plant| format!(" --plant {}", plant.name())).unwrap_or_default();
-            println!("repeat with: cargo xtask simulate --seed {seed}{planted}");
+            let scenario = arguments.scenario.and_then(|scenario| scenario.to_possible_value());
+            let scenario = scenario.map(|value| format!(" --scenario {}", value.get_name())).unwrap_or_default();
+            println!("repeat with: cargo xtask simulate --seed {seed}{planted}{scenario}");
             println!("{figures}");
             return ExitCode::from(1);
         }
@@ -62,7 +74,7 @@ fn main() -> ExitCode {
             (Some(_), _, _) => true,
             (_, Some(seeds), _) => seed + 1 >= seeds,
             (_, _, Some(minutes)) => figures.simulated_ms >= minutes * 60_000,
-            (None, None, None) => seed + 1 >= 10,
+            (None, None, None) => arguments.scenario.is_some() || seed + 1 >= 10,
         };
         if enough {
             break;

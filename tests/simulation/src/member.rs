@@ -97,6 +97,8 @@ pub(crate) enum Wish {
         message: PeerMessage,
         content: Vec<u8>,
     },
+    /// The core has proposed an entry, which no other member has seen yet.
+    Proposed(Bytes),
     /// The log thread begins to write and sync.
     Sync,
     /// The membership has changed.
@@ -367,6 +369,7 @@ impl Process {
         match output {
             Effect::Propose { sequence, data } => {
                 let data = crate::faults::tamper(plant, &data, self.core.state()).unwrap_or(data);
+                wishes.push(Wish::Proposed(data.clone()));
                 let _ = self.replica.step(replication::Input::Propose(Proposal { id: sequence, data }));
             }
             Effect::Read { context } if self.answers_unasked(plant) => {

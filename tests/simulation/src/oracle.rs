@@ -4,8 +4,11 @@
 //! what every replica's state must be, which ends were accepted, and what became of every acknowledged call.
 
 mod attempts;
+mod evictions;
 mod fairness;
+mod gangs;
 mod outbox;
+mod schedules;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -62,6 +65,11 @@ pub(crate) struct Oracle {
     fairness: Option<Fairness>,
     /// The exit code that each started process really had; absent while it runs.
     truths: BTreeMap<Key, Option<i32>>,
+    /// The nodes that have staged their inputs.
+    staged: BTreeSet<Key>,
+    /// The job of each slot that has had a run, by the job's name.
+    pub(crate) slots: BTreeMap<String, u64>,
+    newest_job: u64,
     /// Acknowledged submits: request id -> job.
     pub(crate) acknowledged: BTreeMap<String, u64>,
     pub(crate) violation: Option<Violation>,
@@ -88,6 +96,9 @@ impl Oracle {
             owed: outbox::Owed::default(),
             fairness: workload.saturation().filter(|saturation| !saturation.quick).map(Fairness::new),
             truths: BTreeMap::new(),
+            staged: BTreeSet::new(),
+            slots: BTreeMap::new(),
+            newest_job: 0,
             acknowledged: BTreeMap::new(),
             violation: None,
             checks: 0,
@@ -233,6 +244,9 @@ impl Oracle {
             }
             self.account(event, now_us);
         }
+        self.check_gangs(&applied.events, figures);
+        self.check_evictions(&entry, &applied.events, figures);
+        self.check_slots(now_us, &entry, &applied.events, figures);
         for outcome in applied.outcomes.iter().flatten() {
             if let scheduler::Outcome::Reported { verdicts, .. } = outcome {
                 let fenced = verdicts.iter().filter(|(_, verdict)| *verdict == scheduler::Verdict::Fenced);
@@ -274,7 +288,9 @@ impl Oracle {
             self.violated("I3", format!("attempt {key} ended as {before:?} and again as {cause:?}"));
         }
         if cause == Cause::ExitCode {
-            let truth = self.truths.get(&key).copied().flatten();
+            // Where only node 0 runs the command, its success is that of all nodes.
+            let follows = exit_code == 0 && self.state.submission(key.job).is_some_and(|job| job.terms.launches_first);
+            let truth = self.truths.get(&if follows { Key { ordinal: 0, ..key } } else { key }).copied().flatten();
             if truth != Some(exit_code) {
                 let detail =
                     format!("attempt {key} is recorded with exit code {exit_code}, but what ran had {truth:?}");
@@ -315,7 +331,7 @@ impl Oracle {
         let (mut before, mut more) = (None, true);
         while more {
             let page = everything.jobs(&filter, before, 1_000);
-            for job in page.jobs {
+            for job in page.jobs.into_iter().filter(|job| !job.labels.contains_key("millgrid/schedule")) {
                 by_name.entry(job.name).or_default().push(job.id);
             }
             (before, more) = (page.next, page.next.is_some() && page.missing.is_none());

@@ -38,6 +38,12 @@ pub enum Plant {
     CapacityFreedAtCancel,
     /// Nobody notes on which machine a session is, so that a second one under the same name takes it over.
     MachinesIgnored,
+    /// A job's number of nodes gets lost on the way into the log, so that its nodes are granted one by one.
+    PartialGrant,
+    /// A queue's guarantee gets lost on the way into the log, so that evictions take the queue below it.
+    GuaranteeIgnored,
+    /// A slot is proposed a second time, in a way that the rules don't recognize as a repeat.
+    SlotFiredTwice,
 }
 
 impl Plant {
@@ -51,7 +57,12 @@ impl Plant {
                 | Self::GrantsLost
                 | Self::SessionsOutlive
                 | Self::MachinesIgnored
-        )
+        ) || self.needs_features()
+    }
+
+    /// Whether the bug shows only with multi-node jobs, preemption or schedules.
+    pub(crate) fn needs_features(self) -> bool {
+        matches!(self, Self::PartialGrant | Self::GuaranteeIgnored | Self::SlotFiredTwice)
     }
 
     /// The bug's name on the command line.

@@ -16,6 +16,8 @@ use crate::member::wall;
 pub(crate) struct Worker {
     pub(crate) name: String,
     pub(crate) capacity: Capacity,
+    /// The worker's zone, if it runs multi-node jobs.
+    pub(crate) zone: Option<&'static str>,
     pub(crate) agent: Option<Core>,
     /// Counts starts of the agent.
     pub(crate) incarnation: u64,
@@ -61,6 +63,7 @@ impl Worker {
         Self {
             name: format!("worker-{number}"),
             capacity,
+            zone: None,
             agent: None,
             incarnation: 0,
             machine: 0,
@@ -83,7 +86,7 @@ impl Worker {
     /// Another machine with the certificate of an existing worker, to be turned on later.
     pub(crate) fn twin(&self, number: usize) -> Self {
         let cpus = self.capacity.cpu_milli / 1_000;
-        Self { name: self.name.clone(), is_off: true, ..Self::new(number, cpus, -self.drift_permille) }
+        Self { name: self.name.clone(), zone: self.zone, is_off: true, ..Self::new(number, cpus, -self.drift_permille) }
     }
 
     /// CLOCK_BOOTTIME of the worker's machine, milliseconds.
@@ -107,9 +110,10 @@ impl Worker {
     pub(crate) fn start_agent(&mut self, now_us: u64) {
         self.incarnation += 1;
         self.stream = None;
+        let labels = self.zone.into_iter().flat_map(|zone| [(proto::gang::LABEL, "on"), ("zone", zone)]);
         let settings = Settings {
             pool: "local".to_owned(),
-            labels: Vec::new(),
+            labels: labels.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
             capacity: self.capacity,
             version: "0.2.0".to_owned(),
             commit: String::new(),
@@ -153,12 +157,15 @@ impl Worker {
 
 fn adopted(process: &keeper::Process<Arc<Task>>) -> Adopted {
     let order = &process.order;
+    let spec = order.what.job.spec.as_ref();
     Adopted {
         key: order.key,
         resources: order.what.resources,
-        outputs: order.what.job.spec.as_ref().is_some_and(|spec| !spec.outputs.is_empty()),
-        checkpoint: order.what.job.spec.as_ref().and_then(worker_core::Checkpointing::of),
-        is_node: order.what.job.spec.as_ref().is_some_and(|spec| spec.nodes > 0),
+        outputs: spec.is_some_and(|spec| !spec.outputs.is_empty()),
+        checkpoint: spec
+            .filter(|spec| spec.nodes == 0 || order.key.ordinal == 0)
+            .and_then(worker_core::Checkpointing::of),
+        is_node: spec.is_some_and(|spec| spec.nodes > 0),
         lost_command: false,
         start_time_ms: process.start_time_ms,
         after: order.after,

@@ -23,6 +23,8 @@ pub(crate) enum Workload {
     Mixed,
     /// Nothing but arrays that never run out, one in each of some queues.
     Saturated(Saturation),
+    /// The requests and the faults of a scenario.
+    Scripted,
 }
 
 /// The processes that suffer faults.
@@ -82,12 +84,13 @@ impl Workload {
         match self {
             Self::Mixed => Faults::All,
             Self::Saturated(saturation) => saturation.faults,
+            Self::Scripted => Faults::None,
         }
     }
 
     pub(crate) fn saturation(&self) -> Option<&Saturation> {
         match self {
-            Self::Mixed => None,
+            Self::Mixed | Self::Scripted => None,
             Self::Saturated(saturation) => Some(saturation),
         }
     }

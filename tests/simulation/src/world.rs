@@ -6,6 +6,7 @@ mod disks;
 mod extras;
 mod history;
 mod members;
+mod script;
 mod watch;
 mod workers;
 
@@ -17,11 +18,12 @@ use proto::v1::AttemptKey;
 use scheduler::State;
 use worker_core::{Key, keeper::Table};
 
-use self::watch::Watch;
-pub(crate) use self::{disks::Renewal, history::Segmental};
+pub(crate) use self::{disks::Renewal, history::Segmental, script::Stopped};
+use self::{script::Ambush, watch::Watch};
 use crate::{
     call::{Calls, Down, Origin, Up},
     client::{Client, Known},
+    features,
     figures::Figures,
     member::{Member, wall},
     network::{Network, Node},
@@ -36,6 +38,10 @@ use crate::{
 const TICK_US: u64 = 50_000;
 /// Faults happen for so long.
 const FAULTS_US: u64 = 90_000_000;
+/// With schedules they last longer, so that three slots fall among them.
+const LONGER_FAULTS_US: u64 = 170_000_000;
+/// The zones of the workers of multi-node jobs, by number.
+const ZONES: [&str; 4] = ["a", "a", "a", "b"];
 /// All work has to drain within so long after the last fault.
 const DRAIN_US: u64 = 400_000_000;
 
@@ -60,6 +66,7 @@ pub(crate) enum Event {
     SnapshotArrives { from: usize, boot: u64, message: PeerMessage, content: Vec<u8> },
     SnapshotReport { member: usize, boot: u64, to: u64, delivered: bool },
     Digested { member: usize, boot: u64, index: u64, digest: [u8; 32], took_ms: u64 },
+    Calendar { member: usize, boot: u64, input: Box<Input> },
     Report { to: usize, report: Box<MemberReport> },
     Up { call: CallId, up: Up },
     Down { call: CallId, down: Down },
@@ -100,7 +107,7 @@ pub struct World {
     calls: Calls,
     store: Store,
     known: Known,
-    oracle: Oracle,
+    pub(crate) oracle: Oracle,
     pub(crate) workload: Workload,
     pub(crate) figures: Figures,
     pub(crate) plant: Option<Plant>,
@@ -109,6 +116,10 @@ pub struct World {
     peaceful: bool,
     /// Whether this seed has removals, requeues and an outbox.
     has_extras: bool,
+    /// Whether this seed has multi-node jobs, preemption and schedules.
+    has_features: bool,
+    /// Set while a scenario kills the leaders that fire slots.
+    pub(crate) ambush: Option<Ambush>,
     ghosts: u64,
     watch: Watch,
 }
@@ -126,15 +137,37 @@ impl World {
             let old = random.between(1, 3) as usize;
             members.iter_mut().take(old).for_each(|member| member.newest_rules = scheduler::OLDEST_RULES);
         }
-        let workload = Workload::of(seed, &mut random);
-        let has_extras = extras::are_in(seed, plant);
+        let has_features = features::are_in(seed, plant);
+        let workload = if has_features { Workload::Mixed } else { Workload::of(seed, &mut random) };
         // Runs that measure shares need more capacity, so that enough attempts end in a minute.
         let more = u64::from(workload.saturation().is_some());
         let workers = random.between(2 + more, 4);
-        let workers: Vec<Worker> = (0..workers as usize)
+        let mut workers: Vec<Worker> = (0..workers as usize)
             .map(|number| Worker::new(number, random.between(2 + more, 3 + more), random.below(3) as i64 - 1))
             .collect();
+        let mut clients: Vec<Client> = (0..3).map(Client::new).collect();
+        if has_features {
+            workers.iter_mut().zip(ZONES).for_each(|(worker, zone)| worker.zone = Some(zone));
+            clients.iter_mut().for_each(|client| client.last_requests = features::winding_down(&client.name));
+        }
         let workers = with_twin(seed, &workload, workers);
+        let has_extras = extras::are_in(seed, plant);
+        Self { clients, has_extras, has_features, ..Self::of(random, members, workers, workload, plant) }
+    }
+
+    /// A grid with three equal workers in one zone, where nothing happens but what a scenario does.
+    pub(crate) fn scripted(seed: u64, plant: Option<Plant>) -> Self {
+        let workers = (0..3).map(|number| Worker { zone: Some(ZONES[0]), ..Worker::new(number, 2, 0) }).collect();
+        Self::of(Random::new(seed), Member::founders(), workers, Workload::Scripted, plant)
+    }
+
+    fn of(
+        random: Random,
+        members: Vec<Member>,
+        workers: Vec<Worker>,
+        workload: Workload,
+        plant: Option<Plant>,
+    ) -> Self {
         let watch = Watch::new(workers.len());
         let mut network = Network::default();
         network.calm();
@@ -145,7 +178,7 @@ impl World {
             events: 0,
             members,
             workers,
-            clients: (0..3).map(Client::new).collect(),
+            clients: vec![Client::new(0)],
             network,
             calls: Calls::default(),
             store: Store::default(),
@@ -157,7 +190,9 @@ impl World {
             history: blake3::Hasher::new(),
             peer_order: BTreeMap::new(),
             peaceful: false,
-            has_extras,
+            has_extras: false,
+            has_features: false,
+            ambush: None,
             ghosts: 0,
             watch,
         }
@@ -165,6 +200,34 @@ impl World {
 
     /// Runs the simulation to its end.
     pub fn run(mut self) -> Run {
+        self.begin();
+        let faults_us = if self.has_features { LONGER_FAULTS_US } else { FAULTS_US };
+        while self.oracle.violation.is_none()
+            && let Some((key, event)) = self.queue.pop_first()
+        {
+            self.now_us = self.now_us.max(key.0);
+            if !self.peaceful && self.now_us >= faults_us {
+                self.make_peace();
+            }
+            if self.peaceful
+                && self.now_us >= faults_us + 10_000_000
+                && self.oracle.state.outbox().waiting() == 0
+                && self.over()
+            {
+                break;
+            }
+            if self.now_us >= faults_us + DRAIN_US {
+                let detail = format!("not over {} s after the last fault: {}", DRAIN_US / 1_000_000, self.describe());
+                self.oracle.violated("L2", detail);
+                break;
+            }
+            self.record(key, event);
+        }
+        self.check_end();
+        self.finish()
+    }
+
+    fn begin(&mut self) {
         for member in 0..3 {
             self.restart(member);
         }
@@ -174,45 +237,33 @@ impl World {
                 false => self.after(0, Event::RestartAgent { worker }),
             }
         }
-        for client in 0..self.clients.len() {
-            self.after(2_000_000, Event::Think { client });
+        if !matches!(self.workload, Workload::Scripted) {
+            (0..self.clients.len()).for_each(|client| self.after(2_000_000, Event::Think { client }));
         }
         self.after(0, Event::Watch);
         if self.workload.faults() != Faults::None {
             self.after(5_000_000, Event::Fault);
         }
-        while self.oracle.violation.is_none()
-            && let Some(((at_us, number), event)) = self.queue.pop_first()
-        {
-            self.now_us = self.now_us.max(at_us);
-            if !self.peaceful && self.now_us >= FAULTS_US {
-                self.make_peace();
-            }
-            if self.peaceful
-                && self.now_us >= FAULTS_US + 10_000_000
-                && self.oracle.state.outbox().waiting() == 0
-                && self.over()
-            {
-                break;
-            }
-            if self.now_us >= FAULTS_US + DRAIN_US {
-                let why = self.oracle.unended().map(|job| self.oracle.why_not_ended(job)).unwrap_or_default();
-                let workers: Vec<String> = self.workers.iter().map(Worker::describe).collect();
-                let workers = workers.join("; ");
-                let members: Vec<String> = self.members.iter().map(Member::describe).collect();
-                let (members, seconds) = (members.join("; "), DRAIN_US / 1_000_000);
-                let detail = format!("not over {seconds} s after the last fault: {why}; {members}; {workers}");
-                self.oracle.violated("L2", detail);
-                break;
-            }
-            self.history.update(&at_us.to_le_bytes());
-            self.history.update(&number.to_le_bytes());
-            self.happens(event);
-        }
-        self.check_end();
+    }
+
+    /// Adds an event to the history, and lets it happen.
+    fn record(&mut self, (at_us, number): (u64, u64), event: Event) {
+        self.history.update(&at_us.to_le_bytes());
+        self.history.update(&number.to_le_bytes());
+        self.happens(event);
+    }
+
+    fn finish(mut self) -> Run {
         self.history.update(&self.oracle.state.digest());
         self.figures.simulated_ms = self.now_us / 1_000;
         Run { violation: self.oracle.violation, figures: self.figures, history: *self.history.finalize().as_bytes() }
+    }
+
+    /// The first job that has not ended, the members and the workers, for the report of a run that is stuck.
+    fn describe(&self) -> String {
+        let why = self.oracle.unended().map(|job| self.oracle.why_not_ended(job)).unwrap_or_default();
+        let members = self.members.iter().map(Member::describe);
+        [why].into_iter().chain(members).chain(self.workers.iter().map(Worker::describe)).collect::<Vec<_>>().join("; ")
     }
 
     pub(crate) fn after(&mut self, delay_us: u64, event: Event) {
@@ -251,7 +302,7 @@ impl World {
     }
 
     fn over(&self) -> bool {
-        self.clients.iter().all(|client| client.operation.is_none())
+        self.clients.iter().all(|client| client.operation.is_none() && client.last_requests.is_empty())
             && self.oracle.unended().is_none()
             && self.is_whole()
             && self.segments_are_everywhere()
@@ -264,6 +315,7 @@ impl World {
             | Event::Synced { member, .. }
             | Event::Stored { member, .. }
             | Event::Digested { member, .. }
+            | Event::Calendar { member, .. }
             | Event::Report { to: member, .. }
             | Event::SnapshotReport { member, .. }
             | Event::Peer { to: member, .. } => self.members[*member].paused_until_us,
@@ -314,6 +366,7 @@ impl World {
             | Event::Synced { member, boot }
             | Event::Stored { member, boot, .. }
             | Event::Digested { member, boot, .. }
+            | Event::Calendar { member, boot, .. }
             | Event::SnapshotReport { member, boot, .. }
             | Event::VoterDies { member, boot }
                 if !self.runs(member, boot) => {}
@@ -334,6 +387,10 @@ impl World {
             }
             Event::Digested { member, index, digest, took_ms, .. } => {
                 self.members[member].tell_core(Input::Digested { index, digest, took_ms }, self.now_us);
+                self.drive_member(member);
+            }
+            Event::Calendar { member, input, .. } => {
+                self.members[member].tell_core(*input, self.now_us);
                 self.drive_member(member);
             }
             Event::Report { to, report } => {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use proto::v1::{DependencyCondition, JobState, TaskState};
+use proto::v1::{Cause, DependencyCondition, JobState, TaskState};
 use scheduler::End;
 use worker_core::{Key, Task};
 
@@ -23,14 +23,19 @@ impl Oracle {
         if self.truths.insert(key, None).is_some() {
             self.violated("I4", format!("attempt {key} was started twice"));
         }
+        self.check_barrier(key);
         // A retry gives a task, and whatever waits for it, a new life.
         if self.retried.contains(&key.job) {
             return;
         }
         let requeue = task.job.spec.as_ref().map(|spec| spec.requeue_exit as i32).filter(|code| *code != 0);
         let earlier = self.truths.range(Key { attempt: 0, ..key }..key);
-        let requeues = earlier.filter(|(_, truth)| requeue.is_some() && **truth == requeue).count();
-        let starts = self.starts(key.job, key.ordinal) - requeues;
+        let is_free = |key: &Key| {
+            let is_requeue = requeue.is_some() && self.truths.get(key) == Some(&requeue);
+            is_requeue || self.ended.get(key) == Some(&Cause::Preempted)
+        };
+        let free = earlier.filter(|(earlier, _)| self.peers(**earlier).iter().any(is_free)).count();
+        let starts = self.starts(key.job, key.ordinal) - free;
         let retries = task.job.spec.as_ref().and_then(|spec| spec.retry.as_ref()).map_or(0, |retry| retry.retries);
         if starts > 1 + retries as usize + INFRASTRUCTURE_ATTEMPTS {
             self.violated("I12", format!("attempt {key} is start number {starts} with {retries} retries"));

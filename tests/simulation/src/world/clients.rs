@@ -16,7 +16,12 @@ impl World {
     pub(super) fn think(&mut self, client: usize) {
         if self.clients[client].operation.is_none() {
             match &self.workload {
-                Workload::Mixed if self.peaceful => return,
+                Workload::Scripted => return,
+                Workload::Mixed if self.peaceful => {
+                    let Some(request) = self.clients[client].last_requests.pop() else { return };
+                    self.clients[client].insist(request, self.now_us);
+                    return self.ask(client);
+                }
                 Workload::Mixed => self.clients[client].begin(&self.known, &mut self.random, self.now_us),
                 Workload::Saturated(saturation) => {
                     let (known, now_us) = (&self.known, self.now_us);
@@ -28,6 +33,7 @@ impl World {
                     }
                 }
             }
+            self.add_features(client);
             self.add_extras(client);
             // A retry counts from the moment of its request: an answer that got lost doesn't undo it.
             if let Some(call_request::Request::RetryJob(request)) =
@@ -83,8 +89,10 @@ impl World {
             Down::Finish(Ok(())) => {}
         }
         self.clients[client].operation = None;
-        let pause_us = 20_000 + self.random.skewed(1_500_000);
-        self.after(pause_us, Event::Think { client });
+        if !matches!(self.workload, Workload::Scripted) {
+            let pause_us = 20_000 + self.random.skewed(1_500_000);
+            self.after(pause_us, Event::Think { client });
+        }
     }
 
     pub(super) fn learn(&mut self, client: usize, response: &call_response::Response) {
@@ -159,6 +167,11 @@ impl World {
 
     pub(super) fn refused(&mut self, client: usize, refusal: &proto::internal::Refusal) {
         let Some(operation) = &self.clients[client].operation else { return };
+        if matches!(self.workload, Workload::Scripted) {
+            return self
+                .oracle
+                .violated("scenario", format!("{:?} is refused: {}", operation.request, refusal.message));
+        }
         let job = match &operation.request {
             call_request::Request::GetJob(request) => request.job_id,
             call_request::Request::ListTasks(request) => request.job_id,

@@ -1,4 +1,7 @@
-//! Removals, requeues and the outbox, which some seeds have on top of the mixed workload.
+//! Removals, requeues and the outbox, which some seeds have on top of the mixed workload, and the hook of
+//! module `features`.
+
+use std::collections::BTreeSet;
 
 use coordinator_core::Input;
 use proto::{
@@ -7,7 +10,10 @@ use proto::{
 };
 
 use super::World;
-use crate::plant::Plant;
+use crate::{
+    features::{self, Occasion},
+    plant::Plant,
+};
 
 /// Every second seed has the extras, except with a planted bug: none needs them, and they would dilute the search.
 pub(super) fn are_in(seed: u64, plant: Option<Plant>) -> bool {
@@ -15,6 +21,16 @@ pub(super) fn are_in(seed: u64, plant: Option<Plant>) -> bool {
 }
 
 impl World {
+    /// Lets the operation that a client has just made up use multi-node jobs, preemption and schedules.
+    pub(super) fn add_features(&mut self, client: usize) {
+        let one = &mut self.clients[client];
+        let Some(operation) = one.operation.as_mut().filter(|_| self.has_features) else { return };
+        let in_zone = self.workers.iter().filter(|worker| worker.zone == Some(super::ZONES[0]));
+        let most_nodes = in_zone.map(|worker| &worker.name).collect::<BTreeSet<_>>().len() as u64;
+        let occasion = Occasion { client: &one.name, number: operation.number, most_nodes, now_us: self.now_us };
+        features::add(&mut operation.request, &occasion, &mut self.random);
+    }
+
     /// Changes the operation that a client has just made up.
     pub(super) fn add_extras(&mut self, client: usize) {
         let Some(operation) = self.clients[client].operation.as_mut().filter(|_| self.has_extras) else { return };

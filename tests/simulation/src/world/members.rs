@@ -1,6 +1,6 @@
 //! The life of coordinators: they run, crash and come back, and their outputs are carried out.
 
-use coordinator_core::{CallId, Effect};
+use coordinator_core::{CallId, Effect, Input};
 use proto::internal::{MemberReport, PeerMessage, call_response};
 use proto::v1::coordinator_message;
 use scheduler::NEWEST_RULES;
@@ -79,8 +79,16 @@ impl World {
     pub(crate) fn drive_member(&mut self, member: usize) {
         let wishes = self.members[member].drive(self.plant, self.now_us);
         let (id, boot) = (self.members[member].id, self.members[member].boot);
+        let mut dies = false;
         for wish in wishes {
             match wish {
+                Wish::Proposed(data) => {
+                    dies |= self.is_ambushed(&data, false);
+                    // Otherwise the entry leaves, and the next leader may commit it.
+                    if dies && self.random.chance(500) {
+                        break;
+                    }
+                }
                 Wish::Send(message) => {
                     let votes = message.kind == VOTE && !message.reject;
                     if votes {
@@ -101,9 +109,18 @@ impl World {
                 }
                 Wish::Members(members) => self.members_changed(member, &members),
                 Wish::Role { term, leading, leader } => self.role_changed(member, term, leading, leader),
-                Wish::Committed { index, term, data } => self.oracle_sees(index, term, &data),
+                Wish::Committed { index, term, data } => {
+                    self.oracle_sees(index, term, &data);
+                    if self.is_ambushed(&data, true) {
+                        dies = true;
+                        break;
+                    }
+                }
                 Wish::Core(output, applied) => self.core_output(member, output, applied),
             }
+        }
+        if dies {
+            self.kill_briefly(member);
         }
         if let Some(process) = &self.members[member].process {
             let (index, digest) = (process.core.applied_index(), process.core.state().digest());
@@ -200,6 +217,13 @@ impl World {
                 self.oracle_compares(id, index, digest);
                 let took_ms = 1 + self.random.skewed(200);
                 self.after(took_ms * 1_000, Event::Digested { member, boot, index, digest, took_ms });
+            }
+            Effect::AskCalendar { ticket, question } => {
+                let (answer, delay_us) = (coordinator_core::calendar::answer(&question), self.random.skewed(100_000));
+                self.after(
+                    delay_us,
+                    Event::Calendar { member, boot, input: Box::new(Input::Calendar { ticket, answer }) },
+                );
             }
             Effect::Report(report) => self.send_report(member, &report),
             Effect::Respond { call, response } => {

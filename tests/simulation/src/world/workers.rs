@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use proto::internal::{Caller, Entry, WorkerReport, call_request, command};
-use proto::v1::{AttemptKey, Ended, Manifest, ManifestEntry, Report, ReportItem, Role, report_item::Item};
+use proto::v1::{
+    AttemptKey, Ended, Launch, Manifest, ManifestEntry, NodeReady, Report, ReportItem, Role, report_item::Item,
+};
 use worker_core::{
     End, Exit, Input, KeptSession, Key, Task,
     keeper::{Effect, Now, Order, Signal, Table},
@@ -16,6 +18,7 @@ use crate::{
     network::Node,
     plant::Plant,
     worker::{Process, Worker},
+    workload::Workload,
 };
 
 /// The time between asking a process to end and killing it; too short for some processes.
@@ -98,6 +101,9 @@ impl World {
     }
 
     pub(super) fn tell_worker(&mut self, worker: usize, input: Input) {
+        if let Input::NodeReady { key, .. } = &input {
+            self.oracle.staged(*key);
+        }
         self.workers[worker].tell(input, self.now_us);
         for _ in 0..100 {
             let outputs = self.workers[worker].effects(self.now_us);
@@ -131,13 +137,19 @@ impl World {
             }
             Wanted::Prepare { task } => {
                 let delay_us = self.random.skewed(2_000_000);
-                let result = if self.random.chance(30) {
+                let result = if self.random.chance(30) && !matches!(self.workload, Workload::Scripted) {
                     let cause = proto::v1::Cause::StageIn;
                     Err(worker_core::Failure { cause, detail: "unlucky".to_owned(), retryable: true })
                 } else {
                     Ok(())
                 };
-                self.tell_after(delay_us, worker, Input::Prepared { key: task.key, result });
+                let input = if result.is_ok() && task.job.spec.as_ref().is_some_and(|spec| spec.nodes > 0) {
+                    let ready = NodeReady { address: format!("10.0.0.{}", worker + 1), port: 29_500 };
+                    Input::NodeReady { key: task.key, ready }
+                } else {
+                    Input::Prepared { key: task.key, result }
+                };
+                self.tell_after(delay_us, worker, input);
             }
             Wanted::Spawn { task, session, time_limit_ms, after } => {
                 let waits = self.workers[worker].follows > 0 && self.plant != Some(Plant::KeeperHurries);
@@ -279,6 +291,7 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
             let detail = format!("{key} was started while another attempt still ran on {}", other.name);
             self.oracle.violated("I4", detail);
         }
+        self.check_other_nodes(key);
         let at_most_once = task.job.spec.as_ref().is_some_and(|spec| spec.at_most_once);
         let retried = self.known.get(&key.job).is_some_and(|facts| facts.retried);
         if at_most_once && !retried && self.oracle.starts(key.job, key.ordinal) > 1 {
@@ -286,9 +299,14 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
         }
         let queue = task.job.spec.as_ref().map_or("", |spec| spec.queue.as_str());
         let load = self.workload.saturation().and_then(|saturation| saturation.loads.get(queue));
-        let (exit_code, run_us) = match load {
-            Some(load) => (i32::from(self.random.chance(10)), self.random.between(load.run_us.0, load.run_us.1)),
-            None => {
+        let sleep_us =
+            task.job.spec.as_ref().and_then(|spec| spec.command.get(1)?.parse::<u64>().ok()).map(|s| s * 1_000_000);
+        let (exit_code, run_us) = match (load, sleep_us) {
+            (_, Some(sleep_us)) => (0, sleep_us),
+            (Some(load), None) => {
+                (i32::from(self.random.chance(10)), self.random.between(load.run_us.0, load.run_us.1))
+            }
+            (None, None) => {
                 let exit_code = if self.random.chance(150) { self.random.between(1, 5) as i32 } else { 0 };
                 // A few processes run longer than a session lasts, so that the keeper must enforce the deadline.
                 let long = self.random.chance(5);
@@ -297,11 +315,25 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
                 (exit_code, 1_000 + run_us)
             }
         };
+        // Where only node 0 runs the command, the others wait until they are stopped.
+        let waits = key.ordinal > 0 && task.job.spec.as_ref().is_some_and(|spec| spec.launch() == Launch::First);
         let one = &mut self.workers[worker];
         one.processes.insert(key, Process { task, exit_code, lasts_until_us: 0 });
         one.keeper.made(key, 0, true, one.now(self.now_us));
         let machine = one.machine;
-        self.after(run_us, Event::ProcessEnds { worker, machine, key, signalled: false });
+        if !waits {
+            self.after(run_us, Event::ProcessEnds { worker, machine, key, signalled: false });
+        }
+    }
+
+    /// G3: no node starts while one of another attempt of its job runs.
+    fn check_other_nodes(&mut self, key: Key) {
+        let awake = self.workers.iter().filter(|worker| worker.machine_paused_until_us <= self.now_us);
+        let mut running = awake.flat_map(|worker| worker.processes.keys());
+        let other = running.find(|other| other.job == key.job && other.attempt != key.attempt);
+        if let Some(other) = other.filter(|_| self.oracle.nodes(key.job) > 0) {
+            self.oracle.violated("G3", format!("{key} was started while {other} still ran"));
+        }
     }
 
     /// Checks that a worker's processes never exceed its capacity.
