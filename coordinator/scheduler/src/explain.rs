@@ -226,7 +226,7 @@ impl State {
             |(ordinal, record): (&u32, &Record)| matches!(record.phase, Phase::Backoff { .. }).then_some(*ordinal);
         let ordinal = ordinal.or_else(|| job.records.iter().find_map(backs_off))?;
         let fact = job.newest_fact(ordinal).filter(|fact| !fact.detail.is_empty())?;
-        Some(summary::describe_end(fact.cause, Some(fact.exit_code), fact.signal, &fact.detail))
+        Some(describe_end(fact.cause, Some(fact.exit_code), fact.signal, &fact.detail))
     }
 
     /// The end of a task's back-off. For a job without pending tasks, the end of its earliest back-off.

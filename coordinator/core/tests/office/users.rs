@@ -66,6 +66,12 @@ fn only_operators_of_the_whole_grid_move_shares_between_queues() {
         (QueueSettings { max_running: Some(0), ..none }, "PERMISSION_DENIED"),
         (QueueSettings { max_cpu_milli: Some(0), ..none }, "PERMISSION_DENIED"),
         (QueueSettings { max_memory_mib: Some(0), ..none }, "PERMISSION_DENIED"),
+        (QueueSettings { max_gpus: Some(0), ..none }, "PERMISSION_DENIED"),
+        (QueueSettings { guaranteed_gpus: Some(9), ..none }, "PERMISSION_DENIED"),
+        (QueueSettings { tier: Some(1), ..none }, "PERMISSION_DENIED"),
+        (QueueSettings { preemptible: Some(false), ..none }, "PERMISSION_DENIED"),
+        (QueueSettings { min_run: Some(Default::default()), ..none }, "PERMISSION_DENIED"),
+        (QueueSettings { auto_preempt_after: true, ..none }, "PERMISSION_DENIED"),
         (QueueSettings { paused: Some(true), max_queued: Some(9), ..none }, ""),
     ] {
         let set = SetQueueRequest { name: "default".to_owned(), settings: Some(settings), ..Default::default() };
