@@ -145,7 +145,7 @@ async fn kills_and_time_limits_end_tasks_with_their_cause() {
     let (sequence, _, item) = session.item().await;
     assert!(matches!(item, Item::Started(_)), "a task that runs for half a second is reported: {item:?}");
     session.acknowledge(sequence);
-    let kill = Kill { attempt: Some(key(1, 0)), cause: Cause::Cancelled.into() };
+    let kill = Kill { attempt: Some(key(1, 0)), cause: Cause::Cancelled.into(), max_grace_ms: None };
     session.send(Down::Instructions(Instructions { index: 2, kills: vec![kill], ..Default::default() }));
     let (_, ended) = session.ended().await;
     assert_eq!(summary(&ended), (Cause::Cancelled, 0, 15));
