@@ -140,13 +140,13 @@ mod tests {
     use crate::package::place;
 
     #[test]
-    fn the_hash_changes_with_sources_and_protos_but_not_with_comments_or_generated_files() {
-        let root = tempfile::tempdir().unwrap();
-        let write = |file: &str, text: &str| fs::write(place(root.path(), file).unwrap(), text).unwrap();
+    fn the_hash_changes_with_sources_and_protos_but_not_with_comments_or_generated_files() -> anyhow::Result<()> {
+        let root = tempfile::tempdir()?;
+        let write = |file: &str, text: &str| anyhow::Ok(fs::write(place(root.path(), file)?, text)?);
         for input in INPUTS {
-            write(&if input.contains('.') { input.to_owned() } else { format!("{input}/first") }, "");
+            write(&if input.contains('.') { input.to_owned() } else { format!("{input}/first") }, "")?;
         }
-        let mut last = sources_hash(root.path()).unwrap();
+        let mut last = sources_hash(root.path())?;
         for (file, text, changes) in [
             ("cli/ui/src/pages/a.tsx", "1", true),
             ("cli/ui/src/pages/a.tsx", "2", true),
@@ -157,16 +157,18 @@ mod tests {
             ("cli/ui/src/.DS_Store", "1", false),
             ("cli/ui/tests/a.spec.ts", "1", false),
         ] {
-            write(file, text);
-            let before = std::mem::replace(&mut last, sources_hash(root.path()).unwrap());
+            write(file, text)?;
+            let before = std::mem::replace(&mut last, sources_hash(root.path())?);
             assert_eq!(before != last, changes, "{file}: {text}");
         }
+        Ok(())
     }
 
     #[test]
-    fn the_components_are_the_bundled_libraries_and_not_the_tools() {
-        let components = components(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))).unwrap();
+    fn the_components_are_the_bundled_libraries_and_not_the_tools() -> anyhow::Result<()> {
+        let components = components(Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/..")))?;
         let has = |name: &str| components.iter().any(|component| component["name"] == name);
         assert!(has("preact") && has("@dagrejs/graphlib") && !has("vite"));
+        Ok(())
     }
 }
