@@ -37,7 +37,10 @@ export function money(amount: number): string {
   return amount.toLocaleString("en", { minimumFractionDigits: digits, maximumFractionDigits: digits });
 }
 
-export const cost = (nanos: bigint | undefined) => (nanos === undefined ? DASH : money(Number(nanos) / 1e9));
+export function cost(nanos: bigint | undefined): string {
+  if (nanos === undefined) return DASH;
+  return nanos > 0n && nanos < 10_000_000n ? "<0.01" : money(Number(nanos) / 1e9);
+}
 
 /** A span of time in its two largest units: `40s`, `3m 12s`, `2d 4h`. */
 export function span(seconds: number): string {

@@ -7,7 +7,7 @@ import { useCaller } from "../grid/caller";
 import { Toggle } from "../parts/fields";
 import { Icon, type IconName } from "../parts/icon";
 import type { Selection } from "../parts/selection";
-import { hasEnded } from "../states";
+import { hasEnded, jobHasEnded } from "../states";
 import { Confirm, type Step } from "./confirm";
 import { describe, having, ranges, selector, type Target } from "./targets";
 
@@ -20,8 +20,12 @@ const MAX_REASON_LENGTH = 256;
 
 const unfinished = (targets: Target[]) => having(targets, (state) => !hasEnded(state));
 
+/** Of a job that is still running, only failures are worth a retry. */
+const retriable = (targets: Target[]) =>
+  having(targets, hasEnded).filter(({ job, tasks }) => tasks ?? (jobHasEnded(job) || job.tasks?.failed));
+
 const ACTIONS = [
-  { verb: "Retry", icon: "retry", Form: Retry, narrow: (targets) => having(targets, hasEnded) },
+  { verb: "Retry", icon: "retry", Form: Retry, narrow: retriable },
   {
     verb: "Hold",
     icon: "pause",

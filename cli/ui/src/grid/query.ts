@@ -26,6 +26,8 @@ const SLOWDOWN = 10;
 const MAX_SLOWDOWN_MS = 15_000;
 const RETRY_MS = 2000;
 const LATE_MS = 6000;
+/** Data that is read less often than this is not expected to be current. */
+const LIVE_MS = 10_000;
 /** Answers that are no longer shown are kept, so that going back shows a page at once. */
 const MAX_QUERIES = 100;
 
@@ -56,7 +58,7 @@ class Query<T> {
   private async read(): Promise<void> {
     const { signal } = (this.running = new AbortController());
     const start = performance.now();
-    this.setWaiting(true);
+    this.setWaiting(this.everyMs <= LIVE_MS);
     const answer: Answer<T> = await this.load(signal).then(
       (data) => ({ data }),
       (error: unknown) => ({ error: GridError.from(error) }),

@@ -77,6 +77,8 @@ function connect(): void {
 function admitted(answer: Hello): void {
   code = "";
   localStorage.setItem(TOKEN_KEY, answer.token);
+  // Another process may serve another grid or release, so nothing that this page knows still holds.
+  if (hello.value && hello.value.token !== answer.token) location.reload();
   hello.value = answer;
   connection.value = "open";
 }

@@ -85,6 +85,11 @@ function Member({ member, status }: { member: MemberStatus; status: ClusterStatu
             "Applied entries",
             reachable && `${count(member.appliedIndex)}${behind > 0n ? `, ${count(behind)} behind` : ""}`,
           ],
+
+          ["Free disk", member.diskFreeBytes !== undefined && bytes(member.diskFreeBytes)],
+          ["Version", member.version],
+          ["Certificate expires", certificateExpireTime && <Expiry time={certificateExpireTime} />],
+          ["Backup", backup && member.backupOverdue ? <Badge tone="warning">Overdue: {backup}</Badge> : backup],
           [
             "State",
             comparable &&
@@ -94,10 +99,6 @@ function Member({ member, status }: { member: MemberStatus; status: ClusterStatu
                 <Badge tone="failed">Differs from the leader's</Badge>
               )),
           ],
-          ["Free disk", member.diskFreeBytes !== undefined && bytes(member.diskFreeBytes)],
-          ["Version", member.version],
-          ["Certificate expires", certificateExpireTime && <Expiry time={certificateExpireTime} />],
-          ["Backup", backup && member.backupOverdue ? <Badge tone="warning">Overdue: {backup}</Badge> : backup],
           ["Writes", member.activeUnconfirmed && <Badge tone="warning">Paused until S3 answers</Badge>],
         ]}
       />
@@ -113,7 +114,7 @@ function Backups() {
         {({ backups }) =>
           backups.length === 0 ? (
             <Empty title="No backups">
-              <Command words={["cluster", "backup"]} />
+              <Command words={["cluster", "backup", "now"]} />
             </Empty>
           ) : (
             <>

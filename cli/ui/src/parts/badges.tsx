@@ -4,7 +4,7 @@ import type { Timestamp } from "@bufbuild/protobuf/wkt";
 import type { Job } from "@proto/jobs_pb";
 import type { ComponentChildren } from "preact";
 import { now } from "../clock";
-import { capitalized, DASH, dateTime, milliseconds, span } from "../format";
+import { capitalized, DASH, dateTime, measured, milliseconds, span } from "../format";
 import { jobHasEnded, jobState, type State } from "../states";
 import { Icon, type IconName } from "./icon";
 
@@ -66,5 +66,6 @@ export function When({ time }: { time: Timestamp | undefined }) {
 export function Elapsed({ start, end }: { start: Timestamp | undefined; end?: Timestamp }) {
   const from = milliseconds(start);
   if (from === undefined) return <span class="muted">{DASH}</span>;
-  return <>{span(((milliseconds(end) ?? now.value) - from) / 1000)}</>;
+  const seconds = Math.max((milliseconds(end) ?? now.value) - from, 0) / 1000;
+  return <>{end ? measured(seconds) : span(seconds)}</>;
 }

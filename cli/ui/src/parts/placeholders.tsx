@@ -42,13 +42,15 @@ function heading(error: GridError): [string, IconName] {
 export function Problem({ error }: { error: GridError }) {
   const [title, icon] = heading(error);
   return (
-    <Empty title={title} icon={icon}>
-      {[error.message, error.hint].filter(Boolean).map((text) => (
-        <p key={text}>
-          <Sentence text={text} />
-        </p>
-      ))}
-    </Empty>
+    <div class="problem">
+      <Empty title={title} icon={icon}>
+        {[error.message, error.hint].filter(Boolean).map((text) => (
+          <p key={text}>
+            <Sentence text={text} />
+          </p>
+        ))}
+      </Empty>
+    </div>
   );
 }
 

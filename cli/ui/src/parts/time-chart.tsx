@@ -127,13 +127,13 @@ function options({ lines, format, steps }: Props): Omit<uPlot.Options, "width"> 
       {
         ...axis,
         size: 24,
-        space: 80,
+        space: 64,
         grid: { show: false },
         values: (_plot, times, _axis, _space, step) => times.map((time) => timeLabel(time, step)),
       },
       {
         ...axis,
-        size: 52,
+        size: (_plot, labels: string[] | null) => 12 + 7 * Math.max(...(labels ?? []).map((label) => label.length), 1),
         incrs: steps,
         grid: { stroke: colour("line"), width: 1 },
         values: (_plot, ticks) => ticks.map(format),

@@ -76,13 +76,14 @@ function Picture({ flow, current, fit }: { flow: Flow; current: bigint; fit: boo
           <svg width={width} height={height} aria-hidden="true">
             {graph.edges.map(({ from, to, label }, position) => {
               const end = side(to, -1);
-              const path = curve([side(from, 1), ...(edges[position] ?? []), { ...end, x: end.x - 6 }]);
+              const points = [side(from, 1), ...(edges[position] ?? []), { ...end, x: end.x - 6 }];
+              const bend = points.at(-2) ?? end;
               return (
                 <g key={position} class={label ? "conditional" : undefined}>
-                  <path class="edge" d={path} />
+                  <path class="edge" d={curve(points)} />
                   <path class="arrow" d={`M${end.x},${end.y}l-7,-4v8z`} />
                   {label && (
-                    <text x={end.x - 10} y={end.y - 8}>
+                    <text x={(bend.x + end.x) / 2 - 3} y={(bend.y + end.y) / 2 + 4}>
                       {label}
                     </text>
                   )}

@@ -2,13 +2,14 @@
 
 import { type Job, JobService } from "@proto/jobs_pb";
 import { JobActions } from "../../actions/job-actions";
-import { cost, count, counted, percent, span } from "../../format";
+import { cost, count, counted, percent, resources, span } from "../../format";
 import { useQuery } from "../../grid/query";
 import { Elapsed, JobBadge, Labels, When } from "../../parts/badges";
 import { StateBar } from "../../parts/bars";
 import { Card, Choices, Facts, PageHeader } from "../../parts/layout";
 import { Loaded } from "../../parts/placeholders";
 import { href, taskHref } from "../../route";
+import { shellWords } from "../../shell-words";
 import { ended, jobHasEnded, jobState, outcome, STATES, total } from "../../states";
 import { FlowGraph } from "../flow/graph";
 import { labelHref } from "../jobs/table";
@@ -75,6 +76,7 @@ function Summary({ job }: { job: Job }) {
   const reported = report && [report.total > 0n && `${count(report.done)} of ${count(report.total)}`, report.message];
   const whole = job.taskCount === 1n || job.nodes > 0;
   const { parent, failedNode } = job;
+  const command = job.spec?.script.length === 0 && shellWords(job.spec.command);
   const lost = job.lostCpuSeconds >= 1 ? `, ${span(job.lostCpuSeconds)} of CPU time lost` : "";
   return (
     <Card>
@@ -107,6 +109,15 @@ function Summary({ job }: { job: Job }) {
             ["Reused", job.reusedTasks > 0n && counted(job.reusedTasks, "task")],
             ["Publishing", job.publishing > 0n && counted(job.publishing, "task")],
             ["Estimated cost", job.costNanos !== undefined && cost(job.costNanos)],
+            [job.nodes ? "Each node" : "Each task", resources(job.spec?.resources)],
+            [
+              "Command",
+              command && (
+                <code class="cut" title={command}>
+                  {command}
+                </code>
+              ),
+            ],
             ["Reason", job.reason],
             ["Reported progress", reported?.filter(Boolean).join(" · ")],
           ]}

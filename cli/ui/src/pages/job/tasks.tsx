@@ -19,7 +19,7 @@ const TABS = ["running", "leased", "queued", "waiting", "failed", "succeeded", "
 
 export function Tasks({ job }: { job: Job }) {
   const ranges = parseIndexes(parameter("tasks"));
-  const states: TaskState[] = parseStates(TaskState, parameter("state"));
+  const states = parseStates(TaskState, parameter("state"));
   const page = useTasks({ jobId: job.id, ranges, states, rows: true, pageToken: parameter("page") }, { keep: true });
   return (
     <Card flush>

@@ -1,11 +1,10 @@
 // The answer of `millgrid explain`.
 
-import { type Job, JobService, WaitReason } from "@proto/jobs_pb";
+import { type Explanation, type Job, JobService, WaitReason } from "@proto/jobs_pb";
 import { capitalized, count, counted, words } from "../../format";
 import { useQuery } from "../../grid/query";
 import { When } from "../../parts/badges";
 import { Icon } from "../../parts/icon";
-import { Facts } from "../../parts/layout";
 import { Loaded, Sentence } from "../../parts/placeholders";
 import { jobHref } from "../../route";
 import { total } from "../../states";
@@ -23,50 +22,57 @@ const REASONS: Partial<Record<WaitReason, string>> = {
 export function WhyWaiting({ job, index }: { job: Job; index?: bigint }) {
   const answer = useQuery(JobService.method.explainJob, { jobId: job.id, index }, { every: 5 });
   const waiting = total(job.tasks, ["waiting", "queued"]);
-  const many = index === undefined && job.nodes === 0 && waiting > 1;
-  const jobLink = (id: bigint | undefined) => id !== undefined && <a href={jobHref(id)}>{`job ${id}`}</a>;
+  const tasks = index === undefined && job.nodes === 0 && job.taskCount > 1n;
+  const subject = tasks ? `${counted(waiting, "task")} ${waiting === 1 ? "is" : "are"}` : "it is";
+  const { position, ahead, estimatedStartTime, evictedFor } = answer.data ?? {};
+  const jobLink = (id: bigint) => <a href={jobHref(id)}>{`job ${id}`}</a>;
   return (
     <section class="notice why tone-warning">
       <Icon name="queued" />
       <div class="stack">
-        <h2>{many ? `Why ${count(waiting)} tasks are waiting` : "Why it is waiting"}</h2>
-        <Loaded answer={answer}>
-          {({ summary, reasons, position, ahead, estimatedStartTime, evictedFor }) => (
-            <>
-              <p>
-                <Sentence text={summary} />
-              </p>
-              {reasons.length > 0 && (
-                <ul class="reasons">
-                  {reasons.map(({ reason, workers, detail, advice }, position) => (
-                    <li key={position}>
-                      <strong>{REASONS[reason] ?? capitalized(words(WaitReason, reason))}</strong>
-                      <span>
-                        <Sentence text={detail} />{" "}
-                        {workers > 0 && <span class="muted">({counted(workers, "worker")})</span>}
-                        {advice && (
-                          <span class="advice muted">
-                            <Sentence text={advice} />
-                          </span>
-                        )}
-                      </span>
-                    </li>
-                  ))}
-                </ul>
-              )}
-              <Facts
-                inline
-                facts={[
-                  ["Position in the queue", position !== undefined && count(position)],
-                  ["Behind", jobLink(ahead)],
-                  ["Last evicted for", jobLink(evictedFor)],
-                  ["Estimated start", estimatedStartTime && <When time={estimatedStartTime} />],
-                ]}
-              />
-            </>
+        <div class="why-heading">
+          <h2>Why {subject} waiting</h2>
+          {position !== undefined && (
+            <p class="muted">
+              Position {count(position)} in the queue{ahead !== undefined && <>, behind {jobLink(ahead)}</>}
+            </p>
           )}
-        </Loaded>
+          {evictedFor !== undefined && <p class="muted">Last evicted for {jobLink(evictedFor)}</p>}
+          {estimatedStartTime && (
+            <p class="muted">
+              Estimated start <When time={estimatedStartTime} />
+            </p>
+          )}
+        </div>
+        <Loaded answer={answer}>{(explanation) => <Reasons explanation={explanation} />}</Loaded>
       </div>
     </section>
+  );
+}
+
+function Reasons({ explanation: { summary, reasons } }: { explanation: Explanation }) {
+  // The summary only repeats the first reason.
+  if (reasons.length === 0)
+    return (
+      <p>
+        <Sentence text={summary} />
+      </p>
+    );
+  return (
+    <ul class="reasons">
+      {reasons.map(({ reason, workers, detail, advice }, position) => (
+        <li key={position}>
+          <strong>{REASONS[reason] ?? capitalized(words(WaitReason, reason))}</strong>
+          <span>
+            <Sentence text={detail} /> {workers > 0 && <span class="muted">({counted(workers, "worker")})</span>}{" "}
+            {advice && (
+              <span class="advice muted">
+                <Sentence text={advice} />
+              </span>
+            )}
+          </span>
+        </li>
+      ))}
+    </ul>
   );
 }

@@ -54,7 +54,7 @@ export function currentFilter(): JobFilter {
   };
 }
 
-export const currentStates = (): JobState[] => parseStates(JobState, parameter("state"));
+export const currentStates = () => parseStates(JobState, parameter("state"));
 
 export function isFiltered(): boolean {
   return labels().length > 0 || ["name", "owner", "queue", "worker", "since", "state"].some(parameter);

@@ -23,7 +23,7 @@ export function GridLoad() {
   return (
     <div class="stats">
       {stat("Running tasks", SeriesMetric.RUNNING_TASKS, count, "running")}
-      {stat("Waiting tasks", SeriesMetric.QUEUED_TASKS, count, "cancelled")}
+      {stat("Queued tasks", SeriesMetric.QUEUED_TASKS, count, "cancelled")}
       {stat("Oldest wait", SeriesMetric.OLDEST_WAIT_SECONDS, span, "warning")}
       {stat("CPUs in use", SeriesMetric.USED_CPUS, count, "running", of(SeriesMetric.TOTAL_CPUS))}
       {(current(SeriesMetric.TOTAL_GPUS) ?? 0) > 0 &&

@@ -23,12 +23,25 @@ export function JobsPage() {
   const filter = currentFilter();
   const states = currentStates();
   const grouped = parameter("group") !== "";
-  const counts = useQuery(InsightService.method.countJobs, { filter }, { keep: true }).data;
+  const { data: counts, error } = useQuery(InsightService.method.countJobs, { filter }, { keep: true });
   const page = useJobs({ ...filter, states, pageSize: PAGE_SIZE, pageToken: parameter("page") }, { keep: true });
   const keys = new Set([groupLabel(), ...(page.data?.items.flatMap((job) => Object.keys(job.labels)) ?? [])]);
   return (
     <>
-      <PageHeader title="Jobs" marks={counts && <Summary counts={counts} />} />
+      <PageHeader
+        title="Jobs"
+        marks={
+          counts ? (
+            <Summary counts={counts} />
+          ) : (
+            !error && (
+              <span class="muted" aria-busy="true">
+                Counting…
+              </span>
+            )
+          )
+        }
+      />
       <GridLoad />
       <Card flush>
         <StateTabs states={TABS} counts={counts?.total?.jobs} />
@@ -48,6 +61,7 @@ export function JobsPage() {
         {counts && counts.archivedJobs > 0n && (
           <Omission>The counts leave out {counted(counts.archivedJobs, "job")} in the history.</Omission>
         )}
+        {error && page.data && <Omission>The jobs can't be counted: {error.message}</Omission>}
         {counts?.truncated && <Omission>The counts cover only the newest jobs.</Omission>}
       </Card>
     </>

@@ -1,12 +1,12 @@
 // One queue's settings, and its use by owner.
 
 import { Placement, type Queue, type QueueLimits, QueueService } from "@proto/queues_pb";
-import { count, cpus, DASH, mebibytes, percent, resources, seconds, span, words } from "../format";
-import { useQuery } from "../grid/query";
-import { Card, Facts } from "../parts/layout";
-import { Empty, Loaded } from "../parts/placeholders";
-import { Table } from "../parts/table";
-import { href, jobHref } from "../route";
+import { count, cpus, DASH, mebibytes, percent, resources, seconds, span, words } from "../../format";
+import { useQuery } from "../../grid/query";
+import { Card, Facts } from "../../parts/layout";
+import { Empty, Loaded } from "../../parts/placeholders";
+import { Table } from "../../parts/table";
+import { href, jobHref } from "../../route";
 
 /** Such as `100 running, 64 CPUs`; empty without limits. */
 export function limits(given: Partial<Omit<QueueLimits, "$typeName">> = {}): string {
@@ -92,7 +92,7 @@ function Owners({ queue }: { queue: Queue }) {
           ),
         },
         { title: "Running", class: "number", cell: (use) => count(use.running) },
-        { title: "Waiting", class: "number", cell: (use) => count(use.queued) },
+        { title: "Queued", class: "number", cell: (use) => count(use.queued) },
         { title: "CPUs", class: "number", cell: (use) => cpus(use.cpuMilli) },
         { title: "Memory", class: "number", cell: (use) => mebibytes(use.memoryMib) },
         queue.uses.some((use) => use.gpus > 0n) && { title: "GPUs", class: "number", cell: (use) => count(use.gpus) },

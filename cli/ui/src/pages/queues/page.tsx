@@ -2,20 +2,20 @@
 
 import { SeriesMetric, SeriesScope } from "@proto/insights_pb";
 import { type License, type Queue, QueueService } from "@proto/queues_pb";
-import { compact, count, DASH, percent, span } from "../format";
-import { useQueues } from "../grid/lists";
-import { useQuery } from "../grid/query";
-import { findSeries, useSeries } from "../grid/series";
-import { Badge } from "../parts/badges";
-import { Meter } from "../parts/bars";
-import { Card, PageHeader } from "../parts/layout";
-import { pageOf, Pager } from "../parts/pager";
-import { Loaded } from "../parts/placeholders";
-import { Sparkline } from "../parts/sparkline";
-import { Table } from "../parts/table";
-import { chosenWindow, TIME_STEPS, TimeChart, WHOLE_STEPS, WindowSwitch } from "../parts/time-chart";
-import { href, parameter } from "../route";
-import { limits, QueueDetails } from "./queue-details";
+import { compact, count, DASH, percent, span } from "../../format";
+import { useQueues } from "../../grid/lists";
+import { useQuery } from "../../grid/query";
+import { findSeries, useSeries } from "../../grid/series";
+import { Badge } from "../../parts/badges";
+import { Meter } from "../../parts/bars";
+import { Card, PageHeader } from "../../parts/layout";
+import { pageOf, Pager } from "../../parts/pager";
+import { Loaded } from "../../parts/placeholders";
+import { Sparkline } from "../../parts/sparkline";
+import { Table } from "../../parts/table";
+import { chosenWindow, TIME_STEPS, TimeChart, WHOLE_STEPS, WindowSwitch } from "../../parts/time-chart";
+import { href, parameter } from "../../route";
+import { limits, QueueDetails } from "./details";
 
 const SPARKLINE_POINTS = 120;
 
@@ -50,8 +50,8 @@ function Charts({ name }: { name: string | undefined }) {
     <div class="charts">
       <TimeChart
         {...whole}
-        title="Waiting tasks"
-        lines={[{ metric: SeriesMetric.QUEUED_TASKS, label: "Waiting", tone: "cancelled" }]}
+        title="Queued tasks"
+        lines={[{ metric: SeriesMetric.QUEUED_TASKS, label: "Queued", tone: "cancelled" }]}
       />
       <TimeChart
         {...whole}
@@ -110,8 +110,8 @@ function QueueTable({ queues, current }: { queues: Queue[]; current: string | un
         columns={[
           { title: "Name", class: "grow", cell: name },
           { title: "Running", class: "number", cell: (queue) => count(queue.running) },
-          { title: "Waiting", class: "number", cell: (queue) => count(queue.queued) },
-          { title: "Waiting over time", class: "optional", cell: trend },
+          { title: "Queued", class: "number", cell: (queue) => count(queue.queued) },
+          { title: "Queued over time", class: "optional", cell: trend },
           { title: "Oldest wait", class: "number", cell: wait },
           { title: "Share", cell: ({ share }) => <Meter fraction={share}>{percent(share)}</Meter> },
           { title: "Weight", class: "number", cell: (queue) => count(queue.weight) },

@@ -134,7 +134,7 @@ function Outputs({ task: { jobId, index } }: { task: Task }) {
             />
             {(stored.length > 0 || objects.length > MAX_OUTPUTS) && (
               <Omission>
-                There are more outputs. <code>{`millgrid job outputs ${jobId}.${index}`}</code> lists them all.
+                There are more outputs. <code>{`millgrid job outputs ${jobId}`}</code> lists them all.
               </Omission>
             )}
           </>

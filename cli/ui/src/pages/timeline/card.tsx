@@ -44,7 +44,7 @@ export function TimelineCard({ jobId, worker }: { jobId?: bigint; worker?: strin
           timeline.attemptCount === 0n ? (
             <Empty title={zoomed ? "Nothing ran at this time" : "Nothing has run yet"} icon="queued" />
           ) : (
-            <div class="stack">
+            <div class="stack timeline-key">
               <Legend entries={timeline.attempts.length > 0 ? ATTEMPT_KEY : OCCUPANCY_KEY} />
               <Chart timeline={timeline} />
             </div>

@@ -114,9 +114,9 @@ export function drawTimeline(
       const length = Math.max(x(to) - start - 1, tone === "failed" ? 2 : 1);
       fill("leased", x(from), y + height / 4, start - x(from), height / 2);
       fill(tone, start, y, length, height);
-      // Stripes and a notch tell these apart without colour.
+      // Stripes tell an interruption from a failure without colour.
       if (tone === "warning") for (let at = 3; at < length; at += 5) fill("surface", start + at, y, 1, height);
-      if (tone === "failed" && height > 6) fill("surface", start + 2, y + height / 2 - 1, Math.max(length - 4, 0), 2);
+
       if (attempt.attempt > 1) fill("text", start, y, 2, height);
     }
     const { running = [], failed = [] } = band.occupancy ?? {};

@@ -1,53 +1,15 @@
 import { type Worker, WorkerState } from "@proto/workers_pb";
-import { capitalized, count, counted, cpus, DASH, mebibytes, words } from "../format";
-import { useWorkers } from "../grid/lists";
-import { Badge, When } from "../parts/badges";
-import { Meter } from "../parts/bars";
-import { Search, Select } from "../parts/fields";
-import { Card, PageHeader, Stat } from "../parts/layout";
-import { pageOf, Pager } from "../parts/pager";
-import { Empty, Loaded, Omission } from "../parts/placeholders";
-import { Table } from "../parts/table";
-import { href, parameter, replaceParameters } from "../route";
-
-const RESOURCES = {
-  cpuMilli: { title: "CPUs", format: cpus },
-  memoryMib: { title: "Memory", format: mebibytes },
-  gpus: { title: "GPUs", format: count },
-};
-type Resource = keyof typeof RESOURCES;
-
-/** The amount that tasks have reserved on these workers, and their capacity. */
-function reserved(workers: Worker[], resource: Resource): [used: number, total: number] {
-  const sum = (part: "capacity" | "free") =>
-    workers.reduce((sum, worker) => sum + Number(worker[part]?.[resource] ?? 0), 0);
-  return [sum("capacity") - sum("free"), sum("capacity")];
-}
-
-export function ResourceMeter({ worker, resource }: { worker: Worker; resource: Resource }) {
-  const [used, total] = reserved([worker], resource);
-  const { format } = RESOURCES[resource];
-  if (total === 0) return <>{DASH}</>;
-  return (
-    <Meter fraction={used / total}>
-      {format(used)} <span class="muted">of {format(total)}</span>
-    </Meter>
-  );
-}
-
-export function WorkerBadge({ worker: { state, running } }: { worker: Worker }) {
-  if (state === WorkerState.READY)
-    return running > 0n ? <Badge tone="running">Busy</Badge> : <Badge tone="queued">Idle</Badge>;
-  const text = capitalized(words(WorkerState, state));
-  if ([WorkerState.DRAINING, WorkerState.DRAINED, WorkerState.CORDONED].includes(state)) {
-    return (
-      <Badge tone="warning" icon="pause">
-        {text}
-      </Badge>
-    );
-  }
-  return <Badge tone="failed">{text}</Badge>;
-}
+import { count, counted, DASH, words } from "../../format";
+import { useWorkers } from "../../grid/lists";
+import { When } from "../../parts/badges";
+import { Search, Select } from "../../parts/fields";
+import { Card, PageHeader, Stat } from "../../parts/layout";
+import { pageOf, Pager } from "../../parts/pager";
+import { Empty, Loaded, Omission } from "../../parts/placeholders";
+import { Table } from "../../parts/table";
+import { href, parameter, replaceParameters } from "../../route";
+import { Fleet } from "./fleet";
+import { reserved, type Resource, ResourceMeter, RESOURCES, WorkerBadge } from "./marks";
 
 export function WorkersPage() {
   return (
@@ -98,6 +60,7 @@ function Workers({ all, cut }: { all: Worker[]; cut: boolean }) {
           return <Stat key={title} name={`${title} reserved`} value={format(used)} note={`of ${format(total)}`} />;
         })}
       </div>
+      {workers.length > 0 && <Fleet workers={workers} />}
       <Card flush>
         <div class="toolbar">
           <Search

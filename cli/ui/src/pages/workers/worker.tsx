@@ -1,17 +1,17 @@
 // One worker, with its jobs and its past attempts.
 
 import { WorkerService } from "@proto/workers_pb";
-import { count } from "../format";
-import { Code } from "../grid/errors";
-import { useJobs } from "../grid/lists";
-import { useQuery } from "../grid/query";
-import { Labels, When } from "../parts/badges";
-import { Card, Facts, PageHeader } from "../parts/layout";
-import { Empty, Loaded } from "../parts/placeholders";
-import { href } from "../route";
-import { JobTable } from "./jobs/table";
-import { TimelineCard } from "./timeline/card";
-import { ResourceMeter, WorkerBadge } from "./workers";
+import { count } from "../../format";
+import { Code } from "../../grid/errors";
+import { useJobs } from "../../grid/lists";
+import { useQuery } from "../../grid/query";
+import { Labels, When } from "../../parts/badges";
+import { Card, Facts, PageHeader } from "../../parts/layout";
+import { Empty, Loaded } from "../../parts/placeholders";
+import { href } from "../../route";
+import { JobTable } from "../jobs/table";
+import { TimelineCard } from "../timeline/card";
+import { ResourceMeter, WorkerBadge } from "./marks";
 
 export function WorkerPage({ name }: { name: string }) {
   const answer = useQuery(WorkerService.method.getWorker, { name }, { every: 5 });
