@@ -77,6 +77,7 @@ impl State {
             self.check_gang(id, job)?;
         }
         self.check_gang_reservations()?;
+        self.check_schedules(&mut census.blob_uses, &mut census.owners)?;
         self.check_sessions(&census)?;
         self.check_indexes(&census)?;
         self.check_history(&census)?;
@@ -187,7 +188,8 @@ impl State {
         holds("no child runs before its parents", job.released || counts.active() == 0, || at("not released"))?;
         holds(
             "a job is released when all it waits for is met",
-            job.released == job.after().iter().all(|one| one.met || one.is_by_task()),
+            job.released
+                == (job.not_before_ms().is_none() && job.after().iter().all(|one| one.met || one.is_by_task())),
             || at("released"),
         )?;
         if job.ready() {

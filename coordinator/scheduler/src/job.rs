@@ -64,7 +64,7 @@ pub(crate) struct Job {
     pub highest_attempt: u32,
     pub runs: Runs,
     pub held: bool,
-    /// Whether the job's dependencies were met. This is never reset.
+    /// Whether the job's dependencies were met, and its start time has come. This is never reset.
     pub released: bool,
     /// Fields that most jobs don't need.
     pub extra: Option<Box<Extra>>,
@@ -166,6 +166,8 @@ pub(crate) struct Extra {
     pub stopped_cause: Cause,
     /// Log time from which its time limits count, if it has any.
     pub released_ms: Option<u64>,
+    /// The start time that it still waits for, by the wall clock.
+    pub not_before_ms: Option<i64>,
     /// Derived: the job's [`Job::deadlines`], as entered in the index.
     pub armed: [Option<u64>; 3],
     /// Whether each of the two time limits has expired and been enforced.

@@ -25,7 +25,11 @@ pub(crate) fn read(index: u64, entry: &Entry, outcomes: &[Result<Outcome, Reject
             Kind::StreamJobs(stream) => stream.request.as_ref()?,
             command => request_of(command)?,
         };
-        let refused = outcome.as_ref().err().map(|rejection| rejection.reason.to_owned()).unwrap_or_default();
+        let refused = match outcome {
+            Ok(Outcome::Schedule(slot)) => slot.refused.clone(),
+            Ok(_) => String::new(),
+            Err(rejection) => rejection.reason.to_owned(),
+        };
         Some((request, action(command).to_owned(), target(command, outcome.as_ref().ok()), refused))
     });
     let denied = entry.commands.iter().filter_map(|command| denied_item(command.command.as_ref()?));
@@ -72,6 +76,15 @@ fn target(command: &Kind, outcome: Option<&Outcome>) -> String {
         (Some(Outcome::Role(binding)), _) => {
             format!("{} {} {}", binding.subject, binding.role().as_str_name(), binding.queue).trim_end().to_owned()
         }
+        (Some(Outcome::Schedule(run)), Kind::FireSchedule(fire)) if run.first_job > 0 => {
+            format!("schedule {} job {}", fire.name, run.first_job)
+        }
+        (_, Kind::FireSchedule(asked)) => format!("schedule {}", asked.name),
+        (_, Kind::SetSchedule(asked)) => format!("schedule {}", asked.name),
+        (_, Kind::ResumeSchedule(asked)) => format!("schedule {}", asked.name),
+        (_, Kind::BackfillSchedule(asked)) => format!("schedule {}", asked.name),
+        (_, Kind::PauseSchedule(asked)) => format!("schedule {} of {}", asked.name, asked.owner),
+        (_, Kind::DeleteSchedule(asked)) => format!("schedule {} of {}", asked.name, asked.owner),
         (_, Kind::CancelTasks(asked)) => format!("job {}", asked.job_id),
         (_, Kind::RetryTasks(asked)) => format!("job {}", asked.job_id),
         (_, Kind::RequeueTasks(asked)) => format!("job {}", asked.job_id),
@@ -147,7 +160,8 @@ fn request_id(asked: &Asked) -> &str {
     }
     of!(SubmitJob SubmitJobs CancelJob RetryJob RequeueJob HoldJob ReleaseJob SetJob RemoveJob CreateQueue SetQueue DeleteQueue
         SetQuota SetFairShare SetLicense SetHistory CreateToken RevokeToken SetRole SetRevocation SetSecret DrainWorker
-        CordonWorker UncordonWorker SetPool DeletePool)
+        CordonWorker UncordonWorker SetPool DeletePool SetSchedule PauseSchedule ResumeSchedule RunSchedule
+        BackfillSchedule DeleteSchedule)
 }
 
 /// Whether anybody asked for any of these commands.

@@ -23,7 +23,7 @@ use crate::{
     auth::authorization,
     calls::Asker,
     core::context::Context,
-    jobs::{archives, reuse},
+    jobs::{archives, delay, reuse},
     refusal::{self, invalid},
 };
 
@@ -61,7 +61,9 @@ pub(crate) fn admit_any_size(
         && (!spec.outputs.is_empty() || spec.checkpoint.is_some() || spec.image.is_some());
     let needs_marker = !context.state().has(scheduler::Feature::LiteralBraces) && legacy::is_ambiguous(&spec);
     let pins = archives::pins(asker.map_or("", |asker| &asker.caller.name), &spec);
+    let not_before_ms = delay::not_before_ms(spec.not_before.take(), context.wall_ms())?;
     let mut job = read(spec, &context.settings().grid_prefix, asker, effort)?;
+    job.not_before_ms = not_before_ms;
     archives::hide_pins(context.state(), &mut job.blobs);
     job.blobs.extend(pins);
     if needs_marker {
@@ -189,6 +191,7 @@ pub(crate) fn read(
         max_failures: spec.max_failures,
         has_outputs: !spec.outputs.is_empty(),
         hold,
+        not_before_ms: None,
         after: after
             .into_iter()
             .map(|edge| Dependency {

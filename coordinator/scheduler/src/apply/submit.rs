@@ -347,8 +347,9 @@ impl Step<'_> {
             false => (TaskPhase::Pending, Counts { pending: count, ..Counts::default() }),
         };
         let ranges = (asked.is_array || asked.nodes > 0).then(|| Array::new(asked.ranges.clone()));
-        let extra = (ranges.is_some() || !edges.is_empty() || !blobs.is_empty())
-            .then(|| Box::new(Extra { ranges, after: edges, blobs, ..Extra::default() }));
+        let not_before_ms = asked.not_before_ms;
+        let extra = (ranges.is_some() || not_before_ms.is_some() || !edges.is_empty() || !blobs.is_empty())
+            .then(|| Box::new(Extra { ranges, after: edges, blobs, not_before_ms, ..Extra::default() }));
         let id = state.jobs.len() + 1;
         let mut job = Job {
             // The spec is copied: a slice would keep the whole entry in memory.
@@ -364,7 +365,7 @@ impl Step<'_> {
             highest_attempt: 0,
             runs: Runs::default(),
             held: asked.hold,
-            released: asked.after.is_empty(),
+            released: asked.after.is_empty() && not_before_ms.is_none(),
             extra,
             indexed: Indexed::default(),
         };

@@ -203,6 +203,7 @@ fn view_of(id: u64, job: &Job) -> v1::Job {
         create_time: Some(timestamp(job.created_ms)),
         start_time: job.started_ms.get().map(timestamp),
         end_time: job.ended_ms.get().map(timestamp),
+        not_before: job.not_before_ms().map(timestamp),
         spec: None,
         reason: job.extra.as_deref().and_then(|extra| extra.reason.as_deref()).unwrap_or_default().to_owned(),
         failures: Vec::new(),
