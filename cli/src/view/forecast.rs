@@ -21,6 +21,8 @@ pub struct Forecast {
     most_machines: u32,
     started_machines: u32,
     lost_attempts: u64,
+    evictions: u64,
+    evicted_cpu_hours: f64,
 }
 
 impl Forecast {
@@ -37,6 +39,8 @@ impl Forecast {
             most_machines: outcome.most,
             started_machines: outcome.machines,
             lost_attempts: outcome.lost,
+            evictions: outcome.evictions,
+            evicted_cpu_hours: outcome.evicted_cpu_hours(),
         }
     }
 }
@@ -54,9 +58,11 @@ impl Row for Forecast {
         ("LONGEST WAIT", |forecast| span(forecast.max_wait_seconds)),
         ("STARTED", |forecast| forecast.started_machines.to_string()),
         ("LOST", |forecast| forecast.lost_attempts.to_string()),
+        ("EVICTIONS", |forecast| forecast.evictions.to_string()),
+        ("EVICTED CPU HOURS", |forecast| format!("{:.1}", forecast.evicted_cpu_hours)),
     ];
     const CSV: &'static str = "policy tasks mean_wait_seconds p95_wait_seconds max_wait_seconds machine_hours cost \
-        most_machines started_machines lost_attempts";
+        most_machines started_machines lost_attempts evictions evicted_cpu_hours";
 }
 
 fn span(seconds: f64) -> String {

@@ -1,6 +1,6 @@
 //! One machine and its worker, as the coordinator sees them.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use coordinator_core::{CallId, Input};
 use proto::internal::{Caller, WorkerConnect, call_request::Request};
@@ -41,7 +41,8 @@ pub(crate) struct Machine {
     is_attached: bool,
     /// Whether the machine has got a Spot interruption notice.
     pub reclaimed: bool,
-    pub running: BTreeSet<Key>,
+    /// The running attempts, each with the time of its start.
+    pub running: BTreeMap<Key, u64>,
     connection: u64,
     /// The number of report items sent in this session.
     reported: u64,
@@ -59,7 +60,7 @@ impl Machine {
         (self.call, self.is_attached) = (Some(call), false);
         self.connection += 1;
         let unsaid = self.unsaid.iter().filter_map(|item| item.attempt);
-        let held = self.running.iter().map(|key| attempt(*key)).chain(unsaid).collect();
+        let held = self.running.keys().map(|key| attempt(*key)).chain(unsaid).collect();
         let resume =
             self.session.map(|session| Resume { session, connection: self.connection, held, ..Resume::default() });
         // An instance of a group is known by its worker's name.
@@ -107,7 +108,7 @@ impl Machine {
     /// Ends an attempt; returns whether it was still running.
     pub fn end(&mut self, key: Key, cause: Cause, run_ms: u64) -> bool {
         let ended = Ended { cause: cause.into(), run_ms, retryable: true, ..Ended::default() };
-        let is_running = self.running.remove(&key);
+        let is_running = self.running.remove(&key).is_some();
         if is_running {
             self.unsaid.push(ReportItem { attempt: Some(attempt(key)), item: Some(Item::Ended(ended)) });
         }

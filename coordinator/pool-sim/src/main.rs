@@ -63,6 +63,7 @@ fn terms() -> Terms {
         backlog_ms: None,
         machine: Capacity { cpu_milli: 4_000, memory_mib: 15_360, ..Capacity::default() },
         spot_loss: 0.0,
+        preemptible: Vec::new(),
         seed: 1,
     }
 }

@@ -16,6 +16,10 @@ pub struct Outcome {
     pub most: u32,
     /// Attempts that were lost with their machines.
     pub lost: u64,
+    /// Attempts that were evicted for other queues.
+    pub evictions: u64,
+    /// The time that those attempts had run, times their cpus.
+    pub evicted_cpu_ms: u64,
     /// Attempts that ran on machines which the pool stopped; anything but 0 is a bug.
     pub killed: u64,
     /// Tasks of jobs that ask for more than a machine has; they aren't played.
@@ -55,6 +59,11 @@ impl Outcome {
     /// The billed time, in machine hours.
     pub fn machine_hours(&self) -> f64 {
         self.machine_ms as f64 / 3_600_000.0
+    }
+
+    /// The work that evictions have wasted, in cpu hours.
+    pub fn evicted_cpu_hours(&self) -> f64 {
+        self.evicted_cpu_ms as f64 / 3_600_000.0
     }
 
     pub(crate) fn note(&mut self, now: Moment) {

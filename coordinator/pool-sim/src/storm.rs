@@ -53,6 +53,7 @@ pub fn storm(seed: u64) -> Storm {
         backlog_ms: (seed % 5 < 2).then_some(0),
         machine: Capacity { cpu_milli: 4_000, memory_mib: 16_384, ..Capacity::default() },
         spot_loss: 0.3 * chance.share(),
+        preemptible: Vec::new(),
         seed,
     };
     let mut rate = |most: u64| chance.below(most + 1);

@@ -19,6 +19,8 @@ pub struct Terms {
     pub machine: Capacity,
     /// The fraction of machines that is reclaimed within an hour, 0 to below 1.
     pub spot_loss: f64,
+    /// The queues whose tasks all other queues may evict.
+    pub preemptible: Vec<String>,
     /// The seed of the random numbers.
     pub seed: u64,
 }

@@ -179,15 +179,25 @@ impl<'t> World<'t> {
         queues.sort_unstable();
         queues.dedup();
         // All policies pack tasks as pools do, which lowers their cost and keeps the comparison fair.
-        let settings = Some(QueueSettings { placement: Some(Placement::Pack.into()), ..QueueSettings::default() });
+        let preemptible = &self.terms.preemptible;
+        let settings_of = |name: &str| {
+            let yields = preemptible.iter().any(|queue| queue == name);
+            let (tier, preemptible) = (yields.then_some(-1), yields.then_some(true));
+            Some(QueueSettings {
+                placement: Some(Placement::Pack.into()),
+                tier,
+                preemptible,
+                ..QueueSettings::default()
+            })
+        };
         for name in queues.into_iter().filter(|name| !name.is_empty() && *name != DEFAULT_QUEUE) {
-            let name = name.to_owned();
+            let (name, settings) = (name.to_owned(), settings_of(name));
             self.ask(
                 Request::CreateQueue(CreateQueueRequest { name, settings, ..CreateQueueRequest::default() }),
                 None,
             );
         }
-        let name = DEFAULT_QUEUE.to_owned();
+        let (name, settings) = (DEFAULT_QUEUE.to_owned(), settings_of(DEFAULT_QUEUE));
         self.ask(Request::SetQueue(SetQueueRequest { name, settings, ..SetQueueRequest::default() }), None);
         match self.policy {
             Policy::Pool => self.make_pool(),
@@ -302,7 +312,7 @@ impl<'t> World<'t> {
             Event::Reclaim(number) => {
                 let running = self.machines.get(&number).map(|machine| machine.running.clone()).unwrap_or_default();
                 self.outcome.lost += running.len() as u64;
-                running.into_iter().for_each(|key| self.end(number, key, Cause::SpotReclaimed, 0));
+                running.into_keys().for_each(|key| self.end(number, key, Cause::SpotReclaimed, 0));
             }
             Event::Lose(number) => self.lose(number),
             Event::Carry(order, term) => self.carry_out(order, term),

@@ -16,6 +16,7 @@ fn terms() -> Terms {
         backlog_ms: Some(0),
         machine: Capacity { cpu_milli: 2_000, memory_mib: 4_096, ..Capacity::default() },
         spot_loss: 0.0,
+        preemptible: Vec::new(),
         seed: 7,
     }
 }
@@ -137,4 +138,14 @@ fn under_steady_load_a_new_pool_waits_less_than_target_tracking_at_no_more_cost(
     let wait = pool.mean_wait_seconds() / tracking.mean_wait_seconds();
     let cost = pool.machine_hours() / tracking.machine_hours();
     assert!(wait <= 0.7 && cost <= 1.0, "{wait} of the wait, {cost} of the hours");
+}
+
+#[test]
+fn an_eviction_loses_the_work_of_its_victim() {
+    let trace = Trace::read(format!("{HEADER},queue\n0,1,2,0,3600,night\n660,1,2,0,60,day").as_bytes()).unwrap();
+    let terms = Terms { max: 1, preemptible: vec!["night".to_owned()], ..terms() };
+    let outcome = play(&trace, &terms, Policy::Pool).unwrap();
+    assert_eq!((outcome.evictions, outcome.lost), (1, 0));
+    assert!((1_190_000..=1_200_000).contains(&outcome.evicted_cpu_ms), "ten minutes of two cpus: {outcome:?}");
+    assert!(outcome.waits_ms[0] < 1_000 && outcome.end_ms > 4_300_000, "{outcome:?}");
 }

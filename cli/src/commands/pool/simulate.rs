@@ -11,7 +11,7 @@ use crate::{
     failure::Failure,
     globals::Format,
     grammar::{duration, numbers, resources},
-    view::{forecast::Forecast, worker::cpus},
+    view::{counted, forecast::Forecast, worker::cpus},
 };
 
 /// The default memory of a machine, large enough for any task.
@@ -69,6 +69,9 @@ pub struct Args {
     /// Share of machines lost to Spot interruptions per hour, e.g. 5%
     #[arg(long, value_name = "PERCENT", value_parser = numbers::percent)]
     spot_loss: Option<f64>,
+    /// Let all other queues evict this queue's tasks, and report the lost work; may be repeated
+    #[arg(long, value_name = "QUEUE")]
+    preemptible: Vec<String>,
     /// Write a chart of machines and waiting tasks to this file
     #[arg(long, value_name = "FILE.svg")]
     chart: Option<PathBuf>,
@@ -128,6 +131,10 @@ fn show(context: &Context, outcomes: &[Outcome], price: Option<f64>) -> Result<(
     if too_large > 0 {
         context.note(&format!("{too_large} tasks need more than a machine has and were left out"));
     }
+    if let Some(pool) = outcomes.first().filter(|pool| pool.evictions > 0) {
+        let evictions = counted(pool.evictions, "eviction");
+        context.note(&format!("with the pool, {:.1} cpu hours are lost to {evictions}", pool.evicted_cpu_hours()));
+    }
     if price.is_none() && matches!(context.output.format(), Format::Table | Format::Wide) {
         context.note("pass a machine's hourly `--price` to estimate the cost");
     }
@@ -145,6 +152,12 @@ fn terms(args: &Args, pool: Option<&v1::Pool>, trace: &Trace) -> Result<Terms, F
         return Err(Failure::usage("min", format!("the minimum of {min} machines exceeds the maximum of {max}"))
             .hint("lower `--min`, or raise `--max`"));
     }
+    let is_used =
+        |queue: &str| trace.jobs().iter().any(|job| job.queue == queue || (job.queue.is_empty() && queue == "default"));
+    if let Some(queue) = args.preemptible.iter().find(|queue| !is_used(queue)) {
+        return Err(Failure::usage("preemptible", format!("no job of the trace is in queue `{queue}`"))
+            .hint("name a value of the trace's `queue` column"));
+    }
     let span = |of: fn(&v1::Pool) -> Option<prost_types::Duration>| Duration::try_from(of(pool?)?).ok();
     let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     Ok(Terms {
@@ -155,6 +168,7 @@ fn terms(args: &Args, pool: Option<&v1::Pool>, trace: &Trace) -> Result<Terms, F
         backlog_ms: args.backlog.or(span(|pool| pool.backlog)).map(ms),
         machine: Capacity { cpu_milli, memory_mib, ..Capacity::default() },
         spot_loss: args.spot_loss.unwrap_or_default(),
+        preemptible: args.preemptible.clone(),
         seed: 1,
     })
 }

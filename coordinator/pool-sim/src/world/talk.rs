@@ -1,5 +1,7 @@
 //! The exchange of messages between workers and the leader.
 
+use std::collections::btree_map::Entry;
+
 use coordinator_core::{CallId, Input};
 use proto::v1::{AttemptKey, Cause};
 
@@ -64,17 +66,23 @@ impl World<'_> {
         for grant in grants {
             let Some(job) = self.job(grant.job_id) else { continue };
             let Some(machine) = self.machines.get_mut(&number) else { return };
-            if !machine.running.insert(key(grant)) {
-                continue;
-            }
+            let Entry::Vacant(attempt) = machine.running.entry(key(grant)) else { continue };
+            attempt.insert(self.now_ms);
             if grant.attempt == 1 {
                 self.outcome.waits_ms.push(self.now_ms - BEGIN_MS - job.submit_ms);
             }
             self.progress_ms = self.now_ms;
             self.after(job.run_ms, Event::End(number, key(grant)));
         }
+        // Nothing is cancelled here, so every kill is an eviction.
         for kill in kills {
-            self.end(number, key(kill), Cause::Cancelled, 0);
+            let Some(start_ms) = self.machines.get(&number).and_then(|machine| machine.running.get(&key(kill))) else {
+                continue;
+            };
+            let cpu_milli = self.job(kill.job_id).map_or(0, |job| job.cpu_milli);
+            self.outcome.evictions += 1;
+            self.outcome.evicted_cpu_ms += (self.now_ms - start_ms).saturating_mul(cpu_milli) / 1_000;
+            self.end(number, key(kill), Cause::Preempted, 0);
         }
     }
 }
