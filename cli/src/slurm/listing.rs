@@ -22,6 +22,7 @@ use crate::{
         selector::{JobRef, Selector},
         slurm,
     },
+    submission::build::proto_time,
     targets::{ENDED, UNENDED},
     view::times::moment,
 };
@@ -208,8 +209,7 @@ async fn jobs(grid: &client::Grid, filter: &Filter, mine: bool) -> Result<Chosen
     let request = ListJobsRequest { all: !mine, states: states(UNENDED), ..ListJobsRequest::default() };
     let mut found = grid.jobs().list_up_to(request, None).await?;
     if filter.states.any_ended() {
-        let since = std::time::SystemTime::from(filter.ended_since).checked_sub(LONGEST);
-        let created_after = since.map(prost_types::Timestamp::from);
+        let created_after = filter.ended_since.checked_sub(LONGEST).ok().map(proto_time);
         let request =
             ListJobsRequest { all: !mine, states: states(ENDED), created_after, ..ListJobsRequest::default() };
         let ended = grid.jobs().list_up_to(request, None).await?;

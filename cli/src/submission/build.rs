@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     env, fs,
     path::{Path, PathBuf},
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -194,7 +194,7 @@ pub fn assemble(
         after,
         hold: options.hold,
         grace: options.grace.map(proto_duration),
-        not_before: options.at.map(|time| SystemTime::from(time).into()),
+        not_before: options.at.map(proto_time),
         ..JobSpec::default()
     };
     let is_array = spec.array.is_some() || source.is_some();
@@ -357,6 +357,11 @@ fn default_name(script: Option<&Script>, command: &[String]) -> String {
 /// Converts a duration to the API's type.
 pub fn proto_duration(duration: Duration) -> prost_types::Duration {
     prost_types::Duration { seconds: duration.as_secs() as i64, nanos: duration.subsec_nanos() as i32 }
+}
+
+/// Converts a point in time to the API's type, whose nanoseconds are never negative.
+pub fn proto_time(time: Timestamp) -> prost_types::Timestamp {
+    prost_types::Timestamp { seconds: time.as_second(), nanos: time.subsec_nanosecond() }.normalized()
 }
 
 #[cfg(test)]
