@@ -53,6 +53,7 @@ impl Led {
             replica: to_replica,
             snapshots: channel().0,
             digests: channel().0,
+            calendar: channel().0,
             insights: crate::insights::Insights::nowhere(),
             audit: sync_channel(1).0,
             fleet: tokio::sync::mpsc::unbounded_channel().0,
