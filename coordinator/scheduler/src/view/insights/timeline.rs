@@ -9,7 +9,7 @@ use proto::v1::{Cause, TaskState, Timeline, TimelineAttempt, WorkerOccupancy};
 
 use crate::{
     State, Visibility,
-    job::{CHUNK, Fact, Job, TaskPhase},
+    job::{CHUNK, Fact, Job, Phase, TaskPhase},
     limits,
     view::{state_of, timestamp},
 };
@@ -147,10 +147,11 @@ impl Scan<'_> {
     fn add_job(&mut self, job_id: u64, job: &Job) -> bool {
         for (&ordinal, record) in &job.records {
             self.looks += 1;
-            let (session, grant_ms, start_ms) = match (record.lease(), record.publication()) {
-                (Some(lease), _) => (lease.session, lease.granted_wall_ms, lease.start_ms),
-                (_, Some(held)) => (held.fact.session, held.fact.granted_wall_ms, held.fact.start_ms),
-                (None, None) => continue,
+            let (session, grant_ms, start_ms) = match &record.phase {
+                Phase::Leased(lease) => (lease.session, lease.granted_wall_ms, lease.start_ms),
+                Phase::Publishing(held) => (held.fact.session, held.fact.granted_wall_ms, held.fact.start_ms),
+                Phase::Ended(node) => (node.fact.session, node.fact.granted_wall_ms, node.fact.start_ms),
+                Phase::Pending | Phase::Backoff { .. } => continue,
             };
             let (attempt, state) = (record.attempt, state_of(job, ordinal) as i32);
             let open = TimelineAttempt { job_id, attempt, grant_ms, start_ms, state, ..TimelineAttempt::default() };
