@@ -2,8 +2,6 @@
 
 mod set;
 
-use std::time::SystemTime;
-
 use jiff::Timestamp;
 use proto::v1;
 
@@ -111,7 +109,8 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
             (schedule, format!("is active; its next slot is {next}"))
         }
         Verb::Backfill { schedule: Named { name }, from, to } => {
-            let [start_time, end_time] = [from, to].map(|time| Some(SystemTime::from(time).into()));
+            let [start_time, end_time] = [from, to]
+                .map(|time| Some(proto::Timestamp { seconds: time.as_second(), nanos: time.subsec_nanosecond() }));
             let request = v1::BackfillScheduleRequest { request_id, name, start_time, end_time };
             let schedule = context.grid()?.schedules().backfill(request).await?;
             let (slots, name) = (counted(schedule.backfill_slots.into(), "slot"), schedule.name.clone());
