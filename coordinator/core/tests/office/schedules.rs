@@ -29,24 +29,32 @@ struct Grid {
 
 impl Grid {
     fn new() -> Self {
-        Self::start(&[], START_MS, 1)
+        Self::start(&[], START_MS, 0)
     }
 
-    /// A new process that replays a log and becomes the leader at this time.
-    fn start(log: &[bytes::Bytes], time_ms: i64, proposer: u64) -> Self {
+    /// A process that becomes the leader at `time_ms`, after it has replayed a log and followed for `follows_ms`.
+    fn start(log: &[bytes::Bytes], time_ms: i64, follows_ms: u64) -> Self {
+        let proposer = log.len() as u64 + 1;
         let mut office = Office::new(Settings { member: 1, members: vec![1, 2, 3], proposer, ..settings() });
-        let lead_ms = time_ms - office.now_ms as i64;
+        let lead_ms = time_ms - (office.now_ms + follows_ms) as i64;
         office.wall_lead_ms = Some(lead_ms);
         log.iter().for_each(|entry| office.commit(entry.clone()));
-        let mut grid = Self { office: office.leading(), lead_ms, errors_ms: [0; 3] };
+        let mut grid = Self { office, lead_ms, errors_ms: [0; 3] };
         grid.advance(0);
+        grid.advance(follows_ms);
+        grid.office.elect();
+        grid.office.take_office();
         grid
     }
 
-    /// Kills the leader, and starts another after a while. Proposals that were not committed are lost.
-    fn fail_over(&mut self, down_ms: u64) {
-        let time_ms = self.lead_ms + (self.office.now_ms + down_ms) as i64;
-        *self = Self::start(&self.office.log, time_ms, self.office.index + 1);
+    /// Kills the leader. Its proposals that were not committed are lost, and a follower takes over 4 seconds later.
+    fn fail_over(&mut self) {
+        *self = Self::start(&self.office.log, self.lead_ms + self.office.now_ms as i64 + 4_000, HOUR);
+    }
+
+    /// Stops the whole grid for a while.
+    fn restart(&mut self, down_ms: u64) {
+        *self = Self::start(&self.office.log, self.lead_ms + (self.office.now_ms + down_ms) as i64, 0);
     }
 
     /// Lets time pass in one step, after which the others report their clocks.
@@ -134,7 +142,7 @@ fn a_slot_has_one_run_whether_the_leader_dies_before_or_after_its_commit() {
         grid.office.by_hand = slot % 2 == 0;
         grid.pass_seconds(16);
         assert_eq!(grid.jobs(), if grid.office.by_hand { slot - 1 } else { slot });
-        grid.fail_over(4_000);
+        grid.fail_over();
         grid.pass_seconds(40);
         assert_eq!(grid.jobs(), slot);
     }
@@ -192,7 +200,7 @@ fn three_days_down_give_one_run_or_none_if_that_is_too_late() {
         let mut grid = Grid::new();
         let catch_up = Some(proto::Duration { seconds: catch_up_s, nanos: 0 });
         grid.set(&admin(), SetScheduleRequest { catch_up, ..every("@hourly") });
-        grid.fail_over(3 * DAY + 20 * MINUTE);
+        grid.restart(3 * DAY + 20 * MINUTE);
         grid.pass_seconds(59);
         assert_eq!(grid.runs(), [], "the time may be wrong");
         grid.pass_seconds(5);
@@ -374,7 +382,7 @@ fn a_delayed_job_starts_at_its_time_despite_a_wrong_clock_and_a_failover() {
     let state = |grid: &Grid| grid.office.core.state().job(1).unwrap().state();
     grid.errors_ms[0] = WRONG_MS;
     grid.pass_seconds(10);
-    grid.fail_over(4_000);
+    grid.fail_over();
     grid.pass_seconds(15);
     assert_eq!(state(&grid), JobState::Waiting);
     grid.pass_seconds(1);
