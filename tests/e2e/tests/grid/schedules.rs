@@ -1,19 +1,19 @@
 //! Schedules and delayed starts, as far as they need no whole minute. `soak/schedules.rs` waits for real slots.
 
-use e2e::{CommandLine, EventBridge, Grid, Options, eventually, text, until};
+use e2e::{CommandLine, EventBridge, Grid, Options, eventually, text, until, whole};
 use serde_json::json;
 
 use crate::SOON;
 
 const FLOW: &str = r#"
 [[job]]
-name = "first"
+id = "first"
 command = ["sh", "-c", "echo {slot.date} $MILLGRID_SLOT $(cat note.txt)"]
 inputs = { "note.txt" = "note.txt" }
 
 [[job]]
-name = "second"
-after = ["first"]
+id = "second"
+after = { first = "success" }
 command = ["true"]
 "#;
 
@@ -72,7 +72,7 @@ fn a_delayed_job_waits_for_its_time() {
     let grid = Grid::shared();
     let later = grid.submit(&["--at", "+1h", "--", "true"]);
     let soon = grid.json(&["submit", "--at", "+2s", "--", "true"]);
-    let ended = grid.succeeds(soon["id"].as_u64().unwrap(), SOON);
+    let ended = grid.succeeds(whole(&soon, "job_id"), SOON);
     assert!(text(&ended, "start_time")[..19] >= text(&soon, "not_before")[..19], "{soon} {ended}");
     assert_eq!(grid.reasons(later)[0], "not_before");
     grid.millgrid(["cancel", &later.to_string()]).ok();
