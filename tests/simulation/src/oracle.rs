@@ -290,7 +290,8 @@ impl Oracle {
         if cause == Cause::ExitCode {
             // Where only node 0 runs the command, its success is that of all nodes.
             let follows = exit_code == 0 && self.state.submission(key.job).is_some_and(|job| job.terms.launches_first);
-            let truth = self.truths.get(&if follows { Key { ordinal: 0, ..key } } else { key }).copied().flatten();
+            let truth_of = |key: Key| self.truths.get(&key).copied().flatten();
+            let truth = truth_of(Key { ordinal: 0, ..key }).filter(|code| follows && *code == 0).or(truth_of(key));
             if truth != Some(exit_code) {
                 let detail =
                     format!("attempt {key} is recorded with exit code {exit_code}, but what ran had {truth:?}");

@@ -110,7 +110,10 @@ impl Worker {
     pub(crate) fn start_agent(&mut self, now_us: u64) {
         self.incarnation += 1;
         self.stream = None;
-        let labels = self.zone.into_iter().flat_map(|zone| [(proto::gang::LABEL, "on"), ("zone", zone)]);
+        let labels = self
+            .zone
+            .into_iter()
+            .flat_map(|zone| [(proto::gang::LABEL, "on"), (proto::archives::LABEL, "on"), ("zone", zone)]);
         let settings = Settings {
             pool: "local".to_owned(),
             labels: labels.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),

@@ -152,7 +152,8 @@ impl Cloud {
         let (office, instance) = (&mut self.office, &mut self.instances[number]);
         let call = *instance.call.get_or_insert_with(|| {
             self.calls += 1;
-            let labels = [("zone".to_owned(), instance.zone.clone()), (proto::gang::LABEL.to_owned(), "on".to_owned())];
+            let labels = [("zone", &*instance.zone), (proto::gang::LABEL, "on"), (proto::archives::LABEL, "on")];
+            let labels = labels.map(|(name, value)| (name.to_owned(), value.to_owned()));
             let open = OpenSession { pool: "cpu".to_owned(), labels: labels.into(), ..sample::opening() };
             office.connect(self.calls, sample::caller(&name(number), Role::Worker), open);
             self.calls

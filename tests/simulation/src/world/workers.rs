@@ -356,9 +356,11 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
         if processes.get(&key).is_some_and(|process| !signalled && self.now_us < process.lasts_until_us) {
             return;
         }
-        let Some(Process { exit_code, .. }) = processes.remove(&key) else { return };
+        let Some(Process { task, exit_code, .. }) = processes.remove(&key) else { return };
         let exit = if signalled {
-            Exit { end: End::Signal, signal: 9, ..Exit::default() }
+            // Only after SIGTERM is a checkpoint saved.
+            let has_checkpoint = task.job.spec.as_ref().is_some_and(|spec| spec.checkpoint.is_some());
+            Exit { end: End::Signal, signal: if has_checkpoint { 15 } else { 9 }, ..Exit::default() }
         } else {
             self.oracle.exited(key, exit_code);
             Exit { exit_code, ..Exit::default() }
