@@ -112,7 +112,7 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
             let [start_time, end_time] = [from, to]
                 .map(|time| Some(proto::Timestamp { seconds: time.as_second(), nanos: time.subsec_nanosecond() }));
             let request = v1::BackfillScheduleRequest { request_id, name, start_time, end_time };
-            let schedule = context.grid()?.schedules().backfill(request).await?;
+            let schedule = context.grid()?.schedules().backfill(request).await.map_err(by_option)?;
             let (slots, name) = (counted(schedule.backfill_slots.into(), "slot"), schedule.name.clone());
             (schedule, format!("backfills {slots}, one after another; see `millgrid schedule show {name}`"))
         }
@@ -120,6 +120,24 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
     context.done(&format!("schedule {} {done}", schedule.name));
     schedule.warnings.iter().for_each(|warning| context.note(warning));
     context.output.changed(&[Schedule::from(&schedule)])
+}
+
+/// Names the option, in place of the API's field, in the grid's refusal.
+fn by_option(mut error: client::Error) -> client::Error {
+    if let client::Error::Refused(answer) = &mut error {
+        let options = [
+            ("tz", "--tz"),
+            ("catch_up", "--catch-up"),
+            ("after", "--after"),
+            ("not_before", "--at"),
+            ("start_time", "--from"),
+            ("end_time", "--to"),
+        ];
+        if let Some((_, option)) = options.into_iter().find(|(field, _)| *field == answer.field) {
+            answer.field = option.to_owned();
+        }
+    }
+    error
 }
 
 async fn list(all: bool, context: &Context) -> Result<(), Failure> {

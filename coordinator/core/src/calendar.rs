@@ -110,6 +110,13 @@ impl Calendar {
         } else if fields != 5 {
             return Err(malformed(&format!("expected 5 fields, found {fields}")));
         }
+        // A step starts again in each hour or day, so `*/90` would fire hourly.
+        for (field, (most, unit)) in cron.split_whitespace().zip([(60, "minutes"), (24, "hours")]) {
+            let mut steps = field.split(',').filter_map(|part| part.split_once('/')?.1.parse::<u32>().ok());
+            if steps.any(|step| step > most) {
+                return Err(malformed(&format!("a step can't be more than {most} {unit}")));
+            }
+        }
         let parser = CronParser::builder()
             .seconds(Seconds::Disallowed)
             .year(Year::Disallowed)
@@ -117,7 +124,8 @@ impl Calendar {
             .build();
         let cron = parser.parse(cron).map_err(|error| {
             let text = error.to_string();
-            malformed(&text.split_once(": ").map_or(&*text, |(_, why)| why).trim_end_matches('.').to_lowercase())
+            let why = text.split_once(": ").map_or(&*text, |(_, why)| why).trim_end_matches('.');
+            malformed(&why.replace("CronPattern", "it").to_lowercase())
         })?;
         let zone = ZONES.get(tz).ok().filter(|zone| !zone.is_unknown()).ok_or_else(|| {
             let message = format!("unknown time zone `{}`", tz.escape_debug());

@@ -47,7 +47,7 @@ pub struct Args {
 pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
     let Args { schedule, cron, tz, overlap, catch_up, plan, workload } = args;
     if workload.given.file.is_none() {
-        // Without a name, a script would be taken for it, and the error would be about a missing command.
+        // A missing name or expression is reported before any file is read.
         required(schedule.as_ref(), cron.as_ref())?;
     }
     let mut flow = workload.scheduled(context).await?;
@@ -92,7 +92,7 @@ pub async fn set_from_file(flow: Flow, plan: bool, context: &Context) -> Result<
         edges: flow.edges,
         dry_run: plan,
     };
-    let answer = grid.schedules().set(request).await?;
+    let answer = grid.schedules().set(request).await.map_err(super::by_option)?;
     let schedule = Schedule::from(&answer);
     context.output.row(&schedule, || schedule.summary())?;
     answer.warnings.iter().for_each(|warning| context.note(warning));

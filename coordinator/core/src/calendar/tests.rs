@@ -76,6 +76,7 @@ fn an_impossible_schedule_is_refused_with_the_reason() {
         ("", "UTC", "expected 5 fields, found 0"),
         ("@reboot", "UTC", "the known names are @hourly"),
         ("61 * * * *", "UTC", "invalid cron expression `61 * * * *`"),
+        ("*/90 * * * *", "UTC", "a step can't be more than 60 minutes"),
         ("*/0 * * * *", "UTC", "invalid cron expression"),
         ("@daily", "Europe/Atlantis", "unknown time zone `Europe/Atlantis`"),
         ("@daily", "Etc/Unknown", "unknown time zone"),
@@ -100,4 +101,19 @@ fn no_time_makes_the_calendar_panic() {
         assert_eq!(answer(&Question::Window { expression: expression.clone(), at_ms }).len(), 1);
         assert_eq!(answer(&Question::Check { expression, at_ms }).len(), 1);
     }
+}
+
+/// A panic would end the coordinator, and any submitter can send an expression.
+#[test]
+fn no_field_makes_the_parser_panic() {
+    let tokens = ["", "*", "0", "7", "65535", "-", "/", ",", "#", "L", "W", "+", "?", "SUN", "ß"];
+    let mut valid = 0;
+    for text in tokens.iter().flat_map(|a| tokens.iter().flat_map(move |b| tokens.map(|c| format!("{a}{b}{c}")))) {
+        for position in [0, 2, 4] {
+            let mut fields = ["0", "0", "*", "*", "*"];
+            fields[position] = &text;
+            valid += usize::from(check(&expression(&fields.join(" "), "UTC"), 0).is_ok());
+        }
+    }
+    assert!(valid > 50, "{valid}");
 }

@@ -71,8 +71,8 @@ fn a_slot_without_a_run_is_an_event() {
 fn a_delayed_job_waits_for_its_time() {
     let grid = Grid::shared();
     let later = grid.submit(&["--at", "+1h", "--", "true"]);
-    let soon = grid.json(&["submit", "--at", "+2s", "--", "true"]);
-    let ended = grid.succeeds(whole(&soon, "job_id"), SOON);
+    let soon = grid.shell("millgrid submit --at +2s -o json -- true").ok().json();
+    let ended = grid.succeeds(whole(&soon, "id"), SOON);
     assert!(text(&ended, "start_time")[..19] >= text(&soon, "not_before")[..19], "{soon} {ended}");
     assert_eq!(grid.reasons(later)[0], "not_before");
     grid.millgrid(["cancel", &later.to_string()]).ok();
