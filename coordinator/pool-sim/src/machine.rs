@@ -94,6 +94,11 @@ impl Machine {
         (self.call, self.is_attached) = (None, false);
     }
 
+    /// Whether the worker has joined, and has nothing to run or to report.
+    pub fn is_idle(&self) -> bool {
+        self.call.is_some() && self.running.is_empty() && self.unsaid.is_empty()
+    }
+
     fn stream(&self) -> Option<CallId> {
         self.call.filter(|_| self.is_attached)
     }

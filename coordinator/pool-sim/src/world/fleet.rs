@@ -149,8 +149,7 @@ impl World<'_> {
         for _ in there..desired {
             self.launch(self.terms.boot_ms);
         }
-        let is_idle = |machine: &Machine| machine.call.is_some() && machine.running.is_empty();
-        let idle = self.machines.iter().filter(|(_, machine)| is_idle(machine)).map(|(number, _)| *number);
+        let idle = self.machines.iter().filter(|(_, machine)| machine.is_idle()).map(|(number, _)| *number);
         let spare: Vec<u64> = idle.take(there.saturating_sub(desired) as usize).collect();
         spare.into_iter().for_each(|number| self.remove(number));
         self.after(MINUTE_MS, Event::Minute);
