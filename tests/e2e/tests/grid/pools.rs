@@ -51,3 +51,15 @@ fn a_trace_is_played_without_any_setting() {
     let played = Grid::shared().millgrid_with_stdin(trace, ["pool", "simulate", "--trace", "-", "-o", "json"]).ok();
     assert_eq!(whole(&played.json()[0], "tasks"), 3);
 }
+
+#[test]
+fn a_pool_starts_all_machines_of_a_multi_node_job() {
+    let grid = Grid::start(Options { workers: 0, cpus: 1, ..Options::default() });
+    grid.shell("millgrid pool create cpu --max 3 --cpus 1 --boot 10s").ok();
+    grid.shell("millgrid submit --nodes 4 -- true").complains(&["4 nodes", "pool set cpu --max 4"]);
+    let id = grid.submit(&["--nodes", "2", "--", "true"]);
+    grid.succeeds(id, SOON);
+    let mut workers: Vec<String> = grid.tasks(id).iter().map(|task| text(task, "worker").to_owned()).collect();
+    workers.sort();
+    assert_eq!(workers, ["cpu-1", "cpu-2"]);
+}
