@@ -133,8 +133,10 @@ fn by_option(mut error: client::Error) -> client::Error {
             ("start_time", "--from"),
             ("end_time", "--to"),
         ];
-        if let Some((_, option)) = options.into_iter().find(|(field, _)| *field == answer.field) {
-            answer.field = option.to_owned();
+        if let Some((field, why)) = answer.message.split_once(": ")
+            && let Some((_, option)) = options.into_iter().find(|(known, _)| *known == field)
+        {
+            answer.message = format!("{option}: {why}");
         }
     }
     error

@@ -41,7 +41,7 @@ fn a_scheduled_flow_runs_on_demand_and_as_a_backfill() {
 
     for (options, reason) in [
         ("--cron '0 0 30 2 *'", "never fires"),
-        ("--cron @daily --tz Mars/Olympus", "unknown time zone"),
+        ("--cron @daily --tz Mars/Olympus", "--tz: unknown time zone"),
         ("--cron @daily --after 1", "can't wait for a job by its number"),
         ("", "no cron expression"),
     ] {
