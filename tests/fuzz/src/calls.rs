@@ -78,6 +78,9 @@ impl Grid {
                     Effect::Summarize { call, summary } => {
                         self.tell(Input::Summarized { call, result: summary.compute(&Default::default()) });
                     }
+                    Effect::AskCalendar { ticket, question } => {
+                        self.tell(Input::Calendar { ticket, answer: coordinator_core::calendar::answer(&question) });
+                    }
                     Effect::Halt { reason } => panic!("the core halts: {reason}"),
                     _ => {}
                 }
@@ -137,6 +140,13 @@ pub(crate) fn client_seeds() -> Vec<Vec<u8>> {
             ..Default::default()
         }),
         Request::ListProgress(v1::ListProgressRequest { job_ids: vec![1], index: Some(0), staging: true }),
+        Request::SetSchedule(v1::SetScheduleRequest {
+            name: "a".to_owned(),
+            cron: "0-30/5 1,2 L JAN-MAR +FRI#2".to_owned(),
+            tz: "Europe/Berlin".to_owned(),
+            specs: vec![spec.clone()],
+            ..Default::default()
+        }),
         Request::SubmitJob(submit),
         Request::PlanJobs(v1::PlanJobsRequest { specs: vec![spec], edges: Vec::new() }),
         Request::ListTasks(v1::ListTasksRequest {
