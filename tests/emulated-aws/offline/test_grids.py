@@ -142,6 +142,14 @@ def test_a_pool_requires_the_sandbox_or_turns_it_off(grid: Grid) -> None:
     assert modes == {".": {"auto"}, PRODUCTION: {"required"}, "examples/several-pools": {"auto", "off"}}[grid.name]
 
 
+def test_only_the_workers_of_multi_node_jobs_reach_each_other(grid: Grid) -> None:
+    count = int(grid.name != ".")
+    assert [told["config"].get("multi_node") for told in grid.told()].count(True) == count
+    for direction in ("ingress", "egress"):
+        rules = [one for one in grid.resources(f"aws_vpc_security_group_{direction}_rule") if one["ip_protocol"] == "-1"]
+        assert [one["referenced_security_group_id"] == one["security_group_id"] for one in rules] == [True] * count
+
+
 def test_with_folders_of_owners_no_worker_reaches_data_by_its_own_role(grid: Grid) -> None:
     config = next(told["config"] for told in grid.told() if told["role"] == "coordinator")
     if not grid.is_production:

@@ -43,7 +43,7 @@ def test_a_batch_takes_a_call_for_each_zone_and_a_repeat_gets_the_same_instances
     before = len(aws.calls)
     assert fleet("stop", instances=instances_of(started)).returncode == 0
     assert [call.operation for call in aws.calls[before:]] == ["DescribeAutoScalingGroups", TERMINATE]
-    assert (aws.groups[GROUP].desired, fleet("list").stdout) == (0, "")
+    assert (aws.groups[GROUP].desired, instances_of(fleet("list"))) == (0, [])
 
 
 def test_other_zones_fill_in_and_a_shortfall_has_the_reason_of_aws(aws, fleet):
@@ -52,6 +52,15 @@ def test_other_zones_fill_in_and_a_shortfall_has_the_reason_of_aws(aws, fleet):
     assert (started.returncode, len(instances_of(started)), aws.groups[GROUP].desired) == (1, 5, 5)
     assert "retry" not in started.stdout
     assert f"InsufficientInstanceCapacity in {', '.join(ZONES)}: We currently do not have" in started.stderr
+
+
+def test_the_machines_of_a_multi_node_job_stay_in_the_zone_that_was_asked_for(aws, fleet):
+    assert sorted(fleet("list").stdout.splitlines()) == [f"zone {zone}" for zone in ZONES]
+    aws.groups.capacity = {ZONES[0]: 9, ZONES[1]: 3, ZONES[2]: 9}
+    started = fleet("start", 4, MILLGRID_ZONE=ZONES[1])
+    assert (started.returncode, [instance.zone for instance in aws.groups.of(GROUP)]) == (1, [ZONES[1]] * 3)
+    assert len(instances_of(started)) == 3 and f"InsufficientInstanceCapacity in {ZONES[1]}:" in started.stderr
+    assert "has no zone `moon-1a`" in fleet("start", 1, MILLGRID_ZONE="moon-1a").stderr
 
 
 def test_a_batch_stops_at_the_groups_maximum(aws, fleet):
@@ -86,7 +95,7 @@ def test_a_stop_succeeds_whatever_became_of_the_capacity_the_call_or_the_group(a
     assert aws.groups[GROUP].desired == 2
     aws.groups[GROUP].desired = 1
     assert fleet("stop", instances=ids[2:]).returncode == 0
-    assert (aws.groups[GROUP].desired, fleet("list").stdout) == (0, "")
+    assert (aws.groups[GROUP].desired, instances_of(fleet("list"))) == (0, [])
     aws.client("autoscaling").delete_auto_scaling_group(AutoScalingGroupName=GROUP, ForceDelete=True)
     assert fleet("stop", instances=ids).returncode == 0
 
