@@ -57,6 +57,8 @@ nav:
       - guide/job-files.md
       - guide/dependencies.md
       - guide/retries.md
+      - guide/multi-node.md
+      - guide/schedules.md
       - guide/code.md
       - guide/data.md
       - Buckets and S3 errors: guide/buckets.md
@@ -65,6 +67,7 @@ nav:
       - guide/secrets.md
       - guide/reuse.md
       - guide/monitoring.md
+      - guide/dashboard.md
       - guide/debugging.md
       - guide/command-line.md
   - Python:
@@ -92,6 +95,7 @@ nav:
       - deploy/network.md
   - Operate:
       - operate/queues.md
+      - operate/preemption.md
       - operate/autoscaling.md
       - operate/monitoring.md
       - operate/events.md
@@ -116,6 +120,9 @@ nav:
       - design/replication.md
       - design/recovery.md
       - design/scheduling.md
+      - design/multi-node.md
+      - design/preemption.md
+      - design/schedules.md
       - design/overload.md
       - design/sessions.md
       - design/external-services.md
@@ -130,5 +137,6 @@ nav:
       - design/aws-up.md
       - design/identity.md
       - design/python-calls.md
+      - design/dashboard.md
       - design/testing.md
       - design/builds.md
