@@ -109,7 +109,6 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
 fn step(line: &Line, column: Column) -> String {
     match column {
         Column::Id => format!("{}.batch", line.id()),
-        Column::Number => format!("{}.batch", line.number()),
         Column::TresAllocated => {
             columns::tres(line.job.spec.as_ref().and_then(|spec| spec.resources).unwrap_or_default(), 1)
         }

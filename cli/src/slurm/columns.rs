@@ -137,7 +137,8 @@ pub const ACCOUNTING: [(&str, usize, Column); 49] = [
     ("ExitCode", 8, Column::ExitCode),
     ("Group", 9, Column::Nothing),
     ("JobID", 12, Column::Id),
-    ("JobIDRaw", 12, Column::Number),
+    // Snakemake looks for an array's elements under `42_7` in this column.
+    ("JobIDRaw", 12, Column::Id),
     ("JobName", 10, Column::Name),
     ("MaxDiskRead", 12, Column::Nothing),
     ("MaxDiskWrite", 12, Column::Nothing),
