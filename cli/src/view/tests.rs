@@ -22,7 +22,8 @@ fn a_job_has_every_field() {
     message.tasks = Some(TaskCounts { queued: 2, ..TaskCounts::default() });
     let expected = concat!(
         r#"{"schema":"millgrid/v1","id":42,"name":"fit","state":"queued","held":false,"queue":"default","owner":"ada","#,
-        r#""labels":{"team":"ml"},"priority":-3,"task_count":2,"tasks":{"waiting":0,"queued":2,"leased":0,"running":0,"#,
+        r#""labels":{"team":"ml"},"priority":-3,"task_count":2,"nodes":null,"failed_node":null,"not_before":null,"#,
+        r#""evictions":0,"lost_cpu_seconds":0.0,"tasks":{"waiting":0,"queued":2,"leased":0,"running":0,"#,
         r#""succeeded":0,"failed":0,"cancelled":0,"skipped":0},"progress":null,"exit_code":null,"cause":null,"#,
         r#""create_time":"2026-11-18T11:06:40Z","start_time":null,"end_time":null,"cost":null,"reused":null,"overwritten":null,"spec":null,"parent":null}"#
     );
@@ -123,7 +124,8 @@ fn an_explanation_has_every_field() {
         concat!(
             r#"{"job_id":42,"index":7,"state":"queued","summary":"waits","#,
             r#""reasons":[{"reason":"resources_cpu","workers":2,"detail":"busy","advice":"ask for less"}],"#,
-            r#""position":null,"ahead":41,"estimated_start_time":null,"attempts":[],"log_tail":null,"row":null,"shared_values":[]}"#
+            r#""position":null,"ahead":41,"evicted_for":null,"estimated_start_time":null,"#,
+            r#""attempts":[],"log_tail":null,"row":null,"shared_values":[]}"#
         ),
     );
 }
@@ -185,6 +187,7 @@ fn a_spec_has_every_field_and_a_screen_what_was_asked_for() {
         concat!(
             r#"{"command":["x"],"image":null,"archives":[],"python_environment":null,"#,
             r#""resources":{"cpu_milli":500,"memory_mib":2048,"gpus":0,"scratch_gib":0},"#,
+            r#""nodes":null,"procs":null,"launch":null,"ready_time":null,"#,
             r#""alternatives":[{"cpu_milli":8000,"memory_mib":0,"gpus":1,"scratch_gib":0}],"#,
             r#""constraints":[{"label":"zone","values":["a","b"],"negated":true,"preferred":false},"#,
             r#"{"label":"gpu","values":[],"negated":false,"preferred":true}],"licenses":{"matlab":2},"secrets":{},"#,
@@ -224,8 +227,10 @@ fn queues_and_workers_have_every_field() {
         &queue::Queue::from(&queue),
         concat!(
             r#"{"name":"gpu","weight":1,"paused":false,"limits":{"max_running":5,"max_cpu_milli":null,"max_memory_mib":null,"#,
-            r#""max_queued":null},"queued":0,"running":0,"share":0.0,"draining":true,"#,
-            r#""guarantee":{"running":null,"cpu_milli":500,"memory_mib":null},"placement":"spread","usage":0.0,"quotas":[],"uses":[]}"#
+            r#""max_queued":null,"max_gpus":null},"queued":0,"running":0,"share":0.0,"draining":true,"#,
+            r#""guarantee":{"running":null,"cpu_milli":500,"memory_mib":null,"gpus":null},"placement":"spread","usage":0.0,"#,
+            r#""quotas":[],"uses":[],"tier":0,"preemptible":false,"min_run":null,"max_grace":null,"preempt_after":null,"#,
+            r#""evictions":0,"lost_cpu_seconds":0.0}"#
         ),
     );
     let worker = Worker {

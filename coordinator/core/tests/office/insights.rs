@@ -52,7 +52,8 @@ fn array(first: u64, last: u64, step: u64) -> v1::JobSpec {
 }
 
 fn after(jobs: &[u64]) -> v1::JobSpec {
-    let after = jobs.iter().map(|&job_id| v1::Dependency { job_id, ..Default::default() }).collect();
+    let condition = v1::DependencyCondition::Success.into();
+    let after = jobs.iter().map(|&job_id| v1::Dependency { job_id, condition, ..Default::default() }).collect();
     v1::JobSpec { after, ..sample::job() }
 }
 

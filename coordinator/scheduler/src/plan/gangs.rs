@@ -28,8 +28,11 @@ pub(super) struct Gangs<'s> {
     launches: OnceCell<BTreeMap<u64, (&'s str, &'s str)>>,
     pool_sizes: OnceCell<BTreeMap<&'s str, u32>>,
     /// Jobs that differ only in their number of nodes or their limits share one search for workers.
-    sites: BTreeMap<(Shape, &'s str, &'s [Constraint]), Rc<[Site<'s>]>>,
+    sites: BTreeMap<Search<'s>, Rc<[Site<'s>]>>,
 }
+
+/// A node's size, queue and constraints.
+type Search<'s> = (Shape, &'s str, &'s [Constraint]);
 
 /// The workers of one pool and zone that could hold a node, busy or not.
 #[derive(Debug, Clone)]
