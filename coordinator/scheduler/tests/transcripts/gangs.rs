@@ -109,6 +109,9 @@ fn multi_node_jobs_keep_their_invariants_and_never_deadlock() {
         let mut storm = Storm::new(seed);
         (0..200).for_each(|_| storm.step());
         (1..=storm.jobs).for_each(|job| _ = storm.obey(&format!("release job={job}")));
-        assert!((0..400).any(|_| storm.calm_round()), "seed {seed}: a job never ends");
+        if !(0..400).any(|_| storm.calm_round()) {
+            let jobs: Vec<String> = (1..=storm.jobs).map(|job| storm.obey(&format!("explain job={job}"))).collect();
+            panic!("seed {seed}: a job never ends:\n{}", jobs.join("\n"));
+        }
     }
 }
