@@ -5,6 +5,8 @@
 use std::{
     env,
     ffi::OsString,
+    fs::File,
+    io::Read,
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
@@ -23,6 +25,8 @@ use crate::{failure::Failure, terminal::tell};
 pub const FLAG: &str = "--millgrid-rank";
 /// The beginnings of the names of MPI's libraries.
 const LIBRARIES: [&str; 5] = ["libmpi.", "libmpi_", "libmpich", "libmpicxx", "libmpifort"];
+/// Linkers put the names of a program's libraries near the start of its file.
+const NAMES_WITHIN_BYTES: u64 = 4 << 20;
 /// The prefixes of the variables that `mpiexec` passes on or sets by itself.
 const OWN_VARIABLES: [&str; 5] = ["OMPI_", "PRTE_", "PMIX_", "PMI_", "HYDRA_"];
 
@@ -34,7 +38,7 @@ pub fn launcher(step: &Step, mode: Option<&str>) -> Result<Option<PathBuf>, Fail
     let directory = Path::new(step.directory.as_deref().unwrap_or_default());
     let name = step.command[0].as_str();
     let program = if name.contains('/') { Some(directory.join(name)) } else { on_path(name) };
-    let is_linked = program.is_some_and(|program| links_mpi(&output_of(Command::new("ldd").arg(program))));
+    let is_linked = program.is_some_and(|program| uses_mpi(&program));
     if !is_linked && mode.is_none() {
         return Ok(None);
     }
@@ -57,6 +61,23 @@ fn on_path(name: &str) -> Option<PathBuf> {
 fn output_of(command: &mut Command) -> String {
     let output = command.stdin(Stdio::null()).output();
     output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
+}
+
+/// Whether a program is linked to MPI. Without `ldd`, which small images lack, only direct dependencies are found.
+fn uses_mpi(program: &Path) -> bool {
+    let listing = output_of(Command::new("ldd").arg(program));
+    if !listing.is_empty() {
+        return links_mpi(&listing);
+    }
+    let mut start = Vec::new();
+    let read = File::open(program).and_then(|file| file.take(NAMES_WITHIN_BYTES).read_to_end(&mut start));
+    read.is_ok() && names_mpi(&start)
+}
+
+/// Whether the start of an ELF file has the name of a library of MPI among its strings.
+fn names_mpi(start: &[u8]) -> bool {
+    let is_library = |text: &str| text.contains(".so") && links_mpi(text);
+    start.starts_with(b"\x7fELF") && start.split(|byte| *byte == 0).flat_map(str::from_utf8).any(is_library)
 }
 
 /// Whether the output of `ldd` lists a library of MPI.
@@ -138,6 +159,8 @@ mod tests {
         ] {
             let listing = format!("\tlinux-vdso.so.1 (0x1)\n\t{library} => /usr/lib/{library} (0x2)\n");
             assert_eq!(links_mpi(&listing), expected, "{library}");
+            assert_eq!(names_mpi(format!("\x7fELF\0libc.so.6\0{library}\0").as_bytes()), expected, "{library}");
+            assert!(!names_mpi(format!("#!/bin/sh\n\0{library}\0").as_bytes()));
         }
     }
 }
