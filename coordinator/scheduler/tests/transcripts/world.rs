@@ -115,7 +115,7 @@ impl World {
         if let Some(gang) = planned.gangs.into_iter().next() {
             return Some(command::Command::GrantGang(gang));
         }
-        if let Some(reserve) = planned.gang_reservations.into_iter().next() {
+        if let Some(reserve) = planned.gang_reservations.into_iter().next().filter(|_| planned.grants.is_empty()) {
             return Some(command::Command::ReserveGang(reserve));
         }
         if planned.grants.is_empty() && planned.preempt != Preempt::default() {

@@ -53,6 +53,7 @@ const FILES: &str = r#"set -e
     printf 'submit_seconds,tasks,cpus,memory_mib,seconds\n0,2,1,100,60\n' > jobs.csv
     echo '1 0 0 60 1 -1 -1 1 60 -1 1 1 1 1 1 1 -1 -1' > log.swf
     millgrid slurm install --accounts ~/bin; millgrid license set matlab --total 1; millgrid queue create gpu
+    millgrid queue create night; millgrid queue create urgent
     millgrid submit --wait --array 0-9 --out 'result.bam=s3://lab/out/{job}/' -- sh -c 'echo a | tee result.bam'"#;
 
 #[test]
@@ -143,11 +144,11 @@ fn run_all(grid: &Grid, examples: &[String]) {
         let job = || {
             if has(&["cancel", "scancel", "hold", "release", "set", "update", "reprioritize"]) {
                 grid.submit(&["--hold", "--array", "0-9", "--", "true"])
-            } else if has(&["exec"]) {
+            } else if has(&["exec", "requeue"]) {
                 let id = grid.submit(&["--array", "7", "--", "sleep", "100"]);
                 e2e::until("its task runs", crate::SOON, || grid.task(id)["state"] == "running");
                 id
-            } else if has(&["retry", "requeue", "rm"]) {
+            } else if has(&["retry", "rm"]) {
                 grid.shell("millgrid submit --wait --array 7 -- false").exits(1).id()
             } else {
                 1
@@ -156,8 +157,9 @@ fn run_all(grid: &Grid, examples: &[String]) {
         if has(&["last"]) {
             grid.submit(&["--", "true"]);
         }
-        if example.starts_with("millgrid queue create gpu") {
-            grid.shell("millgrid queue delete gpu").ok();
+        if let Some(rest) = example.strip_prefix("millgrid queue create ") {
+            // The queue may exist for other examples.
+            grid.millgrid(["queue", "delete", rest.split(' ').next().unwrap()]);
         }
         if has(&["simulate"]) {
             grid.shell("millgrid pool set cpu --max 2").ok();
@@ -175,7 +177,7 @@ fn run_all(grid: &Grid, examples: &[String]) {
         if output.code != 0 && !is_too_large {
             wrong.push(format!("{example}\n    exit {}: {}", output.code, output.stderr.trim()));
         }
-        if has(&["submit", "exec"]) {
+        if has(&["submit", "exec", "requeue"]) {
             grid.shell("millgrid cancel -s waiting,queued,running --yes").ok();
         }
     }

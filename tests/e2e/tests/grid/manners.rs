@@ -54,12 +54,14 @@ token ls
 role grant user$N viewer
 role ls
 secret ls
+schedule set s$N --cron @yearly -- true
+schedule ls
 folders";
 
 /// Verbs that call no coordinator, that only a task may call, that need a token, or whose purpose is to report an outage;
-/// and `task`, which needs a running task and has its own tests in `exec.rs`.
+/// and `task` and `ui`, which have their own tests in `exec.rs` and `dashboard.rs`.
 const OTHERS: &str = "context config dev aws slurm cp man completions schema version logout progress notify login doctor \
-    support-bundle task";
+    support-bundle task ui";
 
 fn start() -> Test {
     let grid = Grid::start(Options { workers: 1, ..Options::default() });

@@ -33,7 +33,8 @@ fn an_evicted_and_requeued_task_resumes_from_its_checkpoint_and_publishes_once()
     assert_eq!(grid.get("evicted/out").as_deref(), Some("stopped-1\nstopped-2\n"));
     let attempts = &grid.task(id)["attempt_list"];
     assert_eq!([0, 1].map(|at| text(&attempts[at], "cause")), ["preempted"; 2]);
-    assert_eq!(text(&attempts[0], "detail"), "evicted for queue `urgent`");
+    let shown = grid.millgrid(["show", &format!("{id}.0"), "--attempts"]).ok().stdout;
+    assert!(shown.contains("evicted for queue `urgent`"), "{shown}");
     assert_eq!(whole(&grid.millgrid(["queue", "show", "night", "-o", "json"]).ok().json(), "evictions"), 1);
 
     grid.millgrid(["job", "requeue", &victim]).complains(&["is running", "millgrid retry"]);
