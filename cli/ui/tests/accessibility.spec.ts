@@ -9,7 +9,8 @@ async function check(page: Page, what: string): Promise<void> {
     await expect(page.locator("html")).toHaveAttribute("data-theme", colorScheme);
     const axe = new AxeBuilder({ page }).setLegacyMode().options({ resultTypes: ["violations"], preload: false });
     // The themes have the same markup, and differ only in colour.
-    const { violations } = await (colorScheme === "dark" ? axe.withTags("cat.color") : axe).analyze();
+    if (colorScheme === "dark") axe.withRules(["color-contrast", "link-in-text-block"]);
+    const { violations } = await axe.analyze();
     const found = violations.flatMap(({ id, nodes }) =>
       nodes.map((node) => `${id}: ${node.html}\n${node.failureSummary ?? ""}`),
     );

@@ -39,7 +39,7 @@ export function LogViewer({ sources: known, obstacle, children }: Props) {
   const search = parameter("find");
   const log = useLog(sources, which, parameter("from") === "start" ? 0 : Math.ceil(TAIL_BYTES / sources.length));
   const { all: lines, dropped } = log.lines;
-  const [following, setFollowing] = useState(true);
+  const [following, setFollowing] = useState(!search);
   const [wrap, setWrap] = useState(true);
   const [chosen, setChosen] = useState<Line>();
   const [downloading, setDownloading] = useState<boolean | GridError>(false);
