@@ -1,4 +1,5 @@
-import { JobService, LogStream } from "@proto/jobs_pb";
+import { JobService } from "@proto/jobs_pb";
+import { LogStream } from "@proto/streams_pb";
 import { bytes } from "../format";
 import { stream } from "../grid/calls";
 import type { Source } from "./reader";

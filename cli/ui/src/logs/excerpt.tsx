@@ -1,4 +1,4 @@
-import { LogStream } from "@proto/jobs_pb";
+import { LogStream } from "@proto/streams_pb";
 import { useLoad } from "../grid/query";
 import { Lines } from "./lines";
 import { LogReader, type Source } from "./reader";

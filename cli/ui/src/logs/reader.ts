@@ -1,6 +1,7 @@
 // Reads the log of one attempt. A read that is interrupted continues at the same byte.
 
-import { JobService, LogStream, type ReadLogsResponse } from "@proto/jobs_pb";
+import { JobService } from "@proto/jobs_pb";
+import { LogStream, type ReadLogsResponse } from "@proto/streams_pb";
 import { bytes } from "../format";
 import { stream } from "../grid/calls";
 import { type Lines, LineWriter } from "./lines";

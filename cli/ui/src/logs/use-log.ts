@@ -1,6 +1,6 @@
 // Follows logs while the tab is visible and connected.
 
-import { LogStream } from "@proto/jobs_pb";
+import { LogStream } from "@proto/streams_pb";
 import { useEffect, useMemo, useState } from "preact/hooks";
 import { GridError } from "../grid/errors";
 import { active } from "../grid/socket";

@@ -1,6 +1,6 @@
 // A log with its controls. The URL holds the stream, the search and the starting point.
 
-import { LogStream } from "@proto/jobs_pb";
+import { LogStream } from "@proto/streams_pb";
 import type { ComponentChildren } from "preact";
 import { useMemo, useState } from "preact/hooks";
 import { bytes, count, counted } from "../format";
