@@ -425,7 +425,7 @@ impl Core {
             }
             Waiter::Write(call) | Waiter::Jobs(call) | Waiter::Removal(call) | Waiter::Mark(call) => match outcome {
                 Ok(Outcome::Schedule(outcome)) if matches!(waiter, Waiter::Write(_)) => {
-                    self.schedules.answer_write(&mut self.context, call, &outcome);
+                    self.schedules.handlers().answer_write(&mut self.context, call, &outcome);
                 }
                 Ok(outcome) => self.parts().answer_write(call, waiter, outcome),
                 // The submit's parts were lost in a change of leader: the client sends the whole submit again.

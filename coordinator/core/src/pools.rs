@@ -84,7 +84,7 @@ impl Pools {
         let names = context.state().pool_names().into_iter().chain(context.state().deleted_pool_names());
         let mut looks: Vec<Look> = names.filter_map(|name| Look::at(context, name)).collect();
         looks.sort_by_key(Look::expense);
-        self.needs.gangs = self.launches.survey(context, heard, &looks);
+        self.needs.set_gangs(self.launches.survey(context, heard, &looks));
         self.launches.review(context, &mut self.needs, &looks);
         for look in &looks {
             self.orders.carry_out(context, &mut self.needs, look, heard);

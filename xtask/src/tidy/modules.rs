@@ -12,19 +12,22 @@ const CLI: &str = "cli/src/";
 const CLI_TOP: [&str; 3] = ["commands", "slurm", "dev"];
 
 /// The structs that may have public fields: arguments and answers, not state.
-const RECORDS: [&str; 13] = [
+const RECORDS: [&str; 16] = [
     "Asker",
     "Audited",
     "Build",
     "CallId",
+    "Expression",
     "FleetDone",
     "FleetOrder",
     "Look",
     "Metrics",
     "Parts",
     "Patterns",
+    "PendingWrite",
     "PoolDeclarations",
     "PoolMetrics",
+    "ScheduleMetrics",
     "Settings",
 ];
 

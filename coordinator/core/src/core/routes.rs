@@ -238,14 +238,16 @@ calls! {
     GetSeries(asked)      Clients LeaderRead Permission::AnyRole => insights::series(context, pools.needs(), &asker, &asked);
 
     // `schedules::check_rights` keeps tasks out, and other owners who are not operators.
-    SetSchedule(asked)    Submitters Write Permission::submit(&asked.specs) => schedules.set(context, marks, asker, asked);
-    GetSchedule(asked)    Clients LeaderRead Permission::AnyRole => schedules.get(context, &asker, asked);
-    ListSchedules(asked)  Clients LeaderRead Permission::AnyRole => schedules.list(context, &asker, &asked);
+    SetSchedule(asked)    Submitters Write Permission::submit(&asked.specs) =>
+        schedules.handlers().set(context, marks, asker, asked);
+    GetSchedule(asked)    Clients LeaderRead Permission::AnyRole => schedules.handlers().get(context, &asker, asked);
+    ListSchedules(asked)  Clients LeaderRead Permission::AnyRole => schedules.handlers().list(context, &asker, &asked);
     PauseSchedule(asked)  Clients Write Permission::AnyRole => schedules::pause(&asker, asked);
     ResumeSchedule(asked) AnySubmitter Write Permission::SubmitSomewhere => schedules::resume(&asker, asked);
-    RunSchedule(asked)    AnySubmitter Write Permission::SubmitSomewhere => schedules.run(context, marks, asker, asked);
+    RunSchedule(asked)    AnySubmitter Write Permission::SubmitSomewhere =>
+        schedules.handlers().run(context, marks, asker, asked);
     BackfillSchedule(asked) AnySubmitter Write Permission::SubmitSomewhere =>
-        schedules.backfill(context, marks, asker, asked);
+        schedules.handlers().backfill(context, marks, asker, asked);
     DeleteSchedule(asked) Clients Write Permission::AnyRole => schedules::delete(context, &asker, asked);
 
     GetQueue(asked)       Clients Read Permission::AnyRole => queries::get_queue(context, &asker, &asked);

@@ -24,3 +24,8 @@ pub(crate) fn not_before_ms(time: Option<Timestamp>, wall_ms: i64) -> Result<Opt
     }
     Ok(Some(time_ms))
 }
+
+/// A time, rounded down to seconds.
+pub(crate) fn timestamp(time_ms: i64) -> Timestamp {
+    Timestamp { seconds: time_ms.div_euclid(1_000), nanos: 0 }
+}

@@ -217,7 +217,7 @@ pub(crate) fn read(
         retry_rules: retry.rules,
         ..JobSubmission::default()
     };
-    gang::add_terms(&spec, &mut submission)?;
+    gang::add_terms(&spec, duration_ms(spec.ready_time.as_ref(), "ready_time")?, &mut submission);
     let spec = spec.encode_to_vec();
     if spec.len() > limits::SPEC_BYTES {
         return Err(too_large(spec.len()));

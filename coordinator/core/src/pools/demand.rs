@@ -48,7 +48,7 @@ pub(crate) struct Needs {
     by_name: BTreeMap<String, Known>,
     round: Round,
     /// The needs of multi-node jobs, as of this look.
-    pub(super) gangs: GangDemand,
+    gangs: GangDemand,
 }
 
 #[derive(Debug, Default)]
@@ -103,6 +103,15 @@ struct Lack {
 }
 
 impl Needs {
+    pub(super) fn set_gangs(&mut self, gangs: GangDemand) {
+        self.gangs = gangs;
+    }
+
+    /// The needs of multi-node jobs.
+    pub(super) fn gangs(&self) -> &GangDemand {
+        &self.gangs
+    }
+
     /// Grows the first group that lacks machines. Returns false if it has looked at all, and none does.
     pub(super) fn grow_one(&mut self, context: &mut Context, heard: &BTreeSet<u64>, looks: &[Look]) -> bool {
         let groups = looks.iter().flat_map(|look| look.terms.groups.iter().map(move |group| (look, &*group.name)));
@@ -188,7 +197,7 @@ impl Needs {
         if is_new {
             let why = match wanted {
                 0 => format!("{} machines is the minimum", terms.min),
-                _ => format!("tasks wait that {wanted} more would start"),
+                _ => format!("queued tasks need {wanted} more"),
             };
             self.decide(context, name, (count, count + more), why);
         }

@@ -80,7 +80,7 @@ impl Launches {
 
 /// Clears the machines that are in the way of multi-node jobs.
 pub(super) fn clear(context: &mut Context, needs: &mut Needs, looks: &[Look]) {
-    for (name, job) in std::mem::take(&mut needs.gangs.displaced) {
+    for (name, job) in needs.gangs().displaced.clone() {
         let found = looks.iter().find_map(|look| Some((look, look.kept().find(|machine| machine.name == name)?)));
         if let Some((look, machine)) = found {
             displace(context, needs, look, machine, job);
@@ -92,7 +92,7 @@ pub(super) fn clear(context: &mut Context, needs: &mut Needs, looks: &[Look]) {
 pub(super) fn start(context: &mut Context, needs: &mut Needs, looks: &[Look], yields: bool) -> bool {
     let direct = |launch: &WantedLaunch| looks.iter().find(|look| look.name == launch.pool && !look.terms.metrics);
     let first = needs
-        .gangs
+        .gangs()
         .launches
         .iter()
         .filter(|launch| launch.yields == yields)

@@ -13,35 +13,28 @@ use proto::{
     v1::{self, JobSpec, Overlap, RunTrigger},
     wire::Wire,
 };
-use scheduler::{Rejection, State};
+use scheduler::{Rejection, ScheduleOutcome, State};
 
-use super::{Purpose, Schedules, expression_of, jobs};
+use super::{
+    jobs,
+    questions::{Kind, PendingWrite, Purpose, Questions, expression_of},
+    timetable,
+};
 use crate::{
     auth::authorization::{Action, Rights, queue_of},
-    calendar::{Expression, Question},
+    calendar::{Answer, Expression, Question},
     calls::Asker,
     core::context::Context,
-    jobs::{delay::time_ms, requests, submission::duration_ms},
+    jobs::{
+        delay::{time_ms, timestamp},
+        requests,
+        submission::duration_ms,
+    },
     limits,
+    messages::CallId,
     raft::{consistency::Marks, proposals::Waiter},
     refusal::{self, Code, invalid},
 };
-
-/// A write that waits for the calendar.
-#[derive(Debug)]
-pub(super) struct Write {
-    pub asker: Asker,
-    request: Option<Request>,
-    name: String,
-    kind: Kind,
-}
-
-#[derive(Debug)]
-enum Kind {
-    Set { definition: ScheduleDefinition, jobs: v1::SubmitJobsRequest, dry_run: bool },
-    Run { version: u64 },
-    Backfill,
-}
 
 /// Refuses what the routing table can't: a task's write, and a change of another owner's schedule.
 pub(crate) fn check_rights(state: &State, asker: &Asker, request: &Asked) -> Result<(), Refusal> {
@@ -114,7 +107,17 @@ pub(crate) fn delete(
     context.propose(Command::DeleteSchedule(delete), Waiter::Removal(asker.call))
 }
 
-impl Schedules {
+/// The handlers that ask the calendar before they answer or propose.
+pub(crate) struct Handlers<'s> {
+    questions: &'s mut Questions,
+    is_clock_trusted: bool,
+}
+
+impl<'s> Handlers<'s> {
+    pub(super) fn new(questions: &'s mut Questions, is_clock_trusted: bool) -> Self {
+        Self { questions, is_clock_trusted }
+    }
+
     pub(crate) fn set(
         &mut self,
         context: &mut Context,
@@ -129,7 +132,11 @@ impl Schedules {
         let (definition, jobs) = definition_of(asked)?;
         let expression = Expression { cron: definition.cron.clone(), tz: definition.tz.clone() };
         let question = Question::Check { expression, at_ms: context.wall_ms() };
-        self.ask(context, question, Write { asker, request, name, kind: Kind::Set { definition, jobs, dry_run } });
+        self.ask(
+            context,
+            question,
+            PendingWrite { asker, request, name, kind: Kind::Set { definition, jobs, dry_run } },
+        );
         Ok(())
     }
 
@@ -145,7 +152,7 @@ impl Schedules {
         let schedule = context.state().find_schedule(&asker.caller.name, &asked.name)?;
         let question = Question::Check { expression: expression_of(schedule), at_ms: context.wall_ms() };
         let kind = Kind::Run { version: schedule.version };
-        self.ask(context, question, Write { asker, request, name: asked.name, kind });
+        self.ask(context, question, PendingWrite { asker, request, name: asked.name, kind });
         Ok(())
     }
 
@@ -171,18 +178,23 @@ impl Schedules {
         if from_ms > to_ms {
             return Err(invalid("start_time", "the period is in the future", "a backfill runs only past slots"));
         }
-        let write = Write { asker, request, name: asked.name, kind: Kind::Backfill };
+        let write = PendingWrite { asker, request, name: asked.name, kind: Kind::Backfill };
         self.ask(context, Question::Between { expression, from_ms, to_ms }, write);
         Ok(())
     }
 
-    fn ask(&mut self, context: &mut Context, question: Question, write: Write) {
+    fn ask(&mut self, context: &mut Context, question: Question, write: PendingWrite) {
         self.questions.ask(context, question, Purpose::Write(Box::new(write)));
     }
 
     /// Proposes a write, with the slots that the calendar has found for it.
-    pub(super) fn write(&mut self, context: &mut Context, write: Write, slots: Vec<Slot>) -> Result<(), Refusal> {
-        let Write { asker: Asker { call, caller, .. }, request, name, kind } = write;
+    pub(super) fn write(
+        &mut self,
+        context: &mut Context,
+        write: PendingWrite,
+        slots: Vec<Slot>,
+    ) -> Result<(), Refusal> {
+        let PendingWrite { asker: Asker { call, caller, .. }, request, name, kind } = write;
         let slot = slots.first().cloned().unwrap_or_default();
         let command = match kind {
             Kind::Set { mut definition, jobs, dry_run } => {
@@ -259,6 +271,65 @@ impl Schedules {
             page.schedules.push(view);
         }
         self.reply(context, asker.call, Response::ListSchedules(page));
+    }
+
+    /// Answers a write that was applied.
+    pub(crate) fn answer_write(&mut self, context: &mut Context, call: CallId, outcome: &ScheduleOutcome) {
+        let Some(schedule) = context.state().schedule_by_id(outcome.id) else {
+            let message = "the schedule has been removed since this request was accepted";
+            return context.finish(call, Err(refusal::not_found("name", message, "")));
+        };
+        let shown = if outcome.run > 0 { outcome.run } else { schedule.last_run };
+        let view = self.view(context, schedule, |run| run == shown);
+        self.reply(context, call, Response::Schedule(view));
+    }
+
+    fn view(&self, context: &Context, schedule: &Schedule, shows: impl Fn(u32) -> bool) -> v1::Schedule {
+        let mut view = context.state().schedule_view(schedule, shows);
+        view.warnings.extend(jobs::warning(context.state(), schedule, context.wall_ms()));
+        if timetable::is_ahead(schedule, context.wall_ms()) {
+            view.warnings.push(format!(
+                "a wrong clock has moved its last slot to {}, and nothing fires before that; reset it with `millgrid \
+                 schedule resume {}`",
+                timestamp(schedule.last_slot_ms),
+                schedule.name
+            ));
+        }
+        if !self.is_clock_trusted {
+            view.warnings.push(
+                "nothing fires until a majority of the coordinators' clocks agree, and have been steady for a minute"
+                    .to_owned(),
+            );
+        }
+        view
+    }
+
+    /// Sends a response once the calendar has supplied its next times.
+    fn reply(&mut self, context: &mut Context, call: CallId, mut response: Response) {
+        let of = |view: &v1::Schedule| Expression { cron: view.cron.clone(), tz: view.tz.clone() };
+        let expressions = views_in(&mut response).iter().map(of).collect();
+        let question = Question::Next { expressions, at_ms: context.wall_ms() };
+        self.questions.ask(context, question, Purpose::Reply(call, Box::new(response)));
+    }
+}
+
+/// Completes a response with the calendar's answer.
+pub(super) fn with_next_times(mut response: Response, answer: Answer) -> Response {
+    for (view, slots) in views_in(&mut response).iter_mut().zip(answer) {
+        match slots {
+            Ok(_) if view.paused => {}
+            Ok(slots) => view.next_times = slots.iter().map(|slot| timestamp(slot.time_ms)).collect(),
+            Err(refused) => view.warnings.push(refused.message),
+        }
+    }
+    response
+}
+
+fn views_in(response: &mut Response) -> &mut [v1::Schedule] {
+    match response {
+        Response::Schedule(view) => std::slice::from_mut(view),
+        Response::ListSchedules(list) => &mut list.schedules,
+        _ => &mut [],
     }
 }
 

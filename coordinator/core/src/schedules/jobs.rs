@@ -9,7 +9,6 @@ use proto::{
 };
 use scheduler::{State, TOKEN};
 
-use super::timestamp;
 use crate::{
     auth::{
         access,
@@ -17,7 +16,7 @@ use crate::{
     },
     calls::Asker,
     core::context::Context,
-    jobs::{requests, submission},
+    jobs::{delay::timestamp, requests, submission},
     limits,
     messages::CallId,
     refusal::{self, Code, invalid},

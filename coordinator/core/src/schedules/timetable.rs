@@ -10,7 +10,10 @@ use proto::{
 };
 use scheduler::SLOT_AHEAD_MS;
 
-use super::{Purpose, Questions, expression_of, jobs};
+use super::{
+    jobs,
+    questions::{Purpose, Questions, expression_of},
+};
 use crate::{calendar::Question, core::context::Context, raft::proposals::Waiter};
 
 /// A slot that is at most this late always fires, so that a failover or a minute of distrust in the clocks loses none.

@@ -6,7 +6,6 @@ use proto::{
     v1::{Constraint, IndexRange, JobSpec, Launch},
 };
 
-use super::duration_ms;
 use crate::refusal::invalid;
 
 /// Refuses options that only a multi-node job may have, and those that it may not.
@@ -33,13 +32,13 @@ pub(super) fn check(spec: &JobSpec) -> Result<(), Refusal> {
 }
 
 /// Adds the terms of a multi-node job to its submission.
-pub(super) fn add_terms(spec: &JobSpec, job: &mut JobSubmission) -> Result<(), Refusal> {
+pub(super) fn add_terms(spec: &JobSpec, ready_time_ms: Option<u64>, job: &mut JobSubmission) {
     if spec.nodes == 0 {
-        return Ok(());
+        return;
     }
     job.nodes = spec.nodes;
     job.launches_first = spec.launch() == Launch::First;
-    job.ready_time_ms = duration_ms(spec.ready_time.as_ref(), "ready_time")?.unwrap_or(limits::READY_MS);
+    job.ready_time_ms = ready_time_ms.unwrap_or(limits::READY_MS);
     job.ranges = vec![IndexRange { first: 0, last: u64::from(spec.nodes) - 1, step: 1 }];
     // A session's labels outlast a rollback of its agent, except `archives`, which came with the same release as nodes.
     for label in [proto::gang::LABEL, proto::archives::LABEL] {
@@ -48,7 +47,6 @@ pub(super) fn add_terms(spec: &JobSpec, job: &mut JobSubmission) -> Result<(), R
             job.constraints.push(is_on);
         }
     }
-    Ok(())
 }
 
 fn first_of(given: impl IntoIterator<Item = (&'static str, bool)>) -> Option<&'static str> {
