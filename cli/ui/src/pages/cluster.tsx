@@ -25,9 +25,11 @@ export function ClusterPage() {
       <Loaded answer={answer}>
         {(status) => (
           <div class="charts">
-            {status.members.map((member) => (
-              <Member key={member.id} member={member} status={status} />
-            ))}
+            {status.members
+              .toSorted((a, b) => a.name.localeCompare(b.name))
+              .map((member) => (
+                <Member key={member.id} member={member} status={status} />
+              ))}
           </div>
         )}
       </Loaded>
@@ -74,7 +76,7 @@ function Member({ member, status }: { member: MemberStatus; status: ClusterStatu
   ) : (
     <Badge tone="failed">Unreachable</Badge>
   );
-  const backup = backupAge && `changes have waited ${span(seconds(backupAge))}`;
+  const backup = backupAge && `${span(seconds(backupAge))} behind`;
   return (
     <Card title={name} note={member.zone} controls={badge}>
       <Facts

@@ -1,7 +1,7 @@
 // The answer of `millgrid explain`.
 
 import { type Explanation, type Job, JobService, WaitReason } from "@proto/jobs_pb";
-import { capitalized, count, counted, words } from "../../format";
+import { capitalized, count, counted, milliseconds, words } from "../../format";
 import { useQuery } from "../../grid/query";
 import { When } from "../../parts/badges";
 import { Icon } from "../../parts/icon";
@@ -25,6 +25,7 @@ export function WhyWaiting({ job, index }: { job: Job; index?: bigint }) {
   const tasks = index === undefined && job.nodes === 0 && job.taskCount > 1n;
   const subject = tasks ? `${counted(waiting, "task")} ${waiting === 1 ? "is" : "are"}` : "it is";
   const { position, ahead, estimatedStartTime, evictedFor } = answer.data ?? {};
+  const isDue = (milliseconds(estimatedStartTime) ?? 0) <= Date.now();
   const jobLink = (id: bigint) => <a href={jobHref(id)}>{`job ${id}`}</a>;
   return (
     <section class="notice why tone-warning">
@@ -39,9 +40,7 @@ export function WhyWaiting({ job, index }: { job: Job; index?: bigint }) {
           )}
           {evictedFor !== undefined && <p class="muted">Last evicted for {jobLink(evictedFor)}</p>}
           {estimatedStartTime && (
-            <p class="muted">
-              Estimated start <When time={estimatedStartTime} />
-            </p>
+            <p class="muted">Estimated start {isDue ? "any moment" : <When time={estimatedStartTime} />}</p>
           )}
         </div>
         <Loaded answer={answer}>{(explanation) => <Reasons explanation={explanation} />}</Loaded>
@@ -60,11 +59,11 @@ function Reasons({ explanation: { summary, reasons } }: { explanation: Explanati
     );
   return (
     <ul class="reasons">
-      {reasons.map(({ reason, workers, detail, advice }, position) => (
+      {reasons.map(({ reason, detail, advice }, position) => (
         <li key={position}>
           <strong>{REASONS[reason] ?? capitalized(words(WaitReason, reason))}</strong>
           <span>
-            <Sentence text={detail} /> {workers > 0 && <span class="muted">({counted(workers, "worker")})</span>}{" "}
+            <Sentence text={detail} />{" "}
             {advice && (
               <span class="advice muted">
                 <Sentence text={advice} />
