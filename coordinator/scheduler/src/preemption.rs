@@ -239,12 +239,6 @@ impl Job {
     }
 }
 
-impl Losses {
-    pub fn cpu_seconds(&self) -> f64 {
-        self.cpu_ms as f64 / 1e3
-    }
-}
-
 impl From<&Claim> for state_sessions::Claim {
     fn from(&Claim { job, shape, alternative, grown, until_ms }: &Claim) -> Self {
         Self { job_id: job, resources: Some(shape.into()), alternative, grown, until_ms }

@@ -286,7 +286,7 @@ fn queue_view(name: &str, queue: &Queue, state: &State, capacity: &Shape) -> v1:
         uses: Vec::new(),
         preemption: Some(queue.policy.into()),
         evictions: queue.losses.evictions,
-        lost_cpu_seconds: queue.losses.cpu_seconds(),
+        lost_cpu_seconds: queue.losses.cpu_ms as f64 / 1e3,
     }
 }
 

@@ -220,7 +220,7 @@ fn view_of(id: u64, job: &Job) -> v1::Job {
         nodes: terms.nodes(),
         failed_node: job.failed_node(),
         evictions: job.losses().evictions,
-        lost_cpu_seconds: job.losses().cpu_seconds(),
+        lost_cpu_seconds: job.losses().cpu_ms as f64 / 1e3,
         parent: None,
     }
 }

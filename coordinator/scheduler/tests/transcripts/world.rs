@@ -207,7 +207,8 @@ impl World {
                     let Holdings { jobs, tasks, job_bytes, blob_bytes, streams, .. } = held;
                     format!("{name} jobs={jobs} tasks={tasks} bytes={job_bytes} blobs={blob_bytes} streams={streams}")
                 };
-                state.owners().map(one).collect::<Vec<_>>().join("; ")
+                let owners: Vec<String> = state.owners().map(one).collect();
+                if owners.is_empty() { "none".to_owned() } else { owners.join("; ") }
             }
             "age" => {
                 let created = state.job(job).and_then(|job| job.create_time).unwrap();
