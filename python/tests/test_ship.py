@@ -255,7 +255,7 @@ def test_wrong_options_are_refused_for_programs_and_functions(
     ]
     for submit in submits:
         with pytest.raises(millgrid.InvalidArgument, match=re.escape(problem)) as refused:
-            submit()  # type: ignore[no-untyped-call]
+            submit()
         assert refused.value.field == field
 
 
