@@ -212,7 +212,9 @@ def test_dask_workers_get_the_project_and_inputs(client: millgrid.Client, tmp_pa
 
 @pytest.mark.soak
 def test_uv_and_requirements_choose_the_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("PATH", f"{os.environ['PATH']}:{Path(sys.executable).parent}")
+    # The first has uv. Without the second, uv would download this version of Python.
+    folders = Path(sys.executable).parent, Path(sys.executable).resolve().parent
+    monkeypatch.setenv("PATH", ":".join([os.environ["PATH"], *map(str, folders)]))
     definition = "[project]\nname = 'lab'\nversion = '1'\ndependencies = ['humanize==4.12.3']\n"
     project = write(tmp_path / "project", {"pyproject.toml": definition, "needs.txt": "humanize==4.12.2\n"})
     write(tmp_path, {"elsewhere.txt": "humanize==4.12.1\n"})

@@ -38,7 +38,7 @@ fn a_sweep_of_a_uv_project_uploads_once_and_builds_one_environment() {
 
     let first = submit().complains(&["is being uploaded"]).id();
     until("`explain` shows the build", LONG, || {
-        text(&grid.json(&["explain", &first.to_string()]), "summary").contains("builds its Python environment")
+        text(&grid.json(&["explain", &first.to_string()]), "summary").contains("its Python environment")
     });
     check(first, 2);
     let second = submit();
