@@ -50,9 +50,10 @@ fn an_environment_is_built_once_and_imports_the_submitted_code() {
 
     grid.shell("touch broken; echo '# changed' >> pyproject.toml").ok();
     let failed = grid.shell("millgrid run --ship . --uv --array 1-8 -- true").exits(125);
-    // The job's summary quotes only the beginning of the message.
-    let builds = printed(&failed, "the backend is broken").into_iter().filter(|line| line.ends_with(" of uv"));
-    assert_eq!(builds.count(), 1, "{}", failed.stderr);
+    // Each build has a UUID. uv wraps its message, and the job's summary may cut it off.
+    let builds: BTreeSet<&str> =
+        failed.stderr.split("broken in build ").skip(1).filter_map(|rest| rest.get(..8)).collect();
+    assert_eq!(builds.len(), 1, "{}", failed.stderr);
     failed.complains(&["can't build the Python environment"]);
     assert!(grid.millgrid(["explain", "last"]).ok().stdout.contains("the backend is broken"));
 }
