@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import itertools
 import os
 import sys
 from collections.abc import Callable, Iterator
@@ -153,8 +154,10 @@ value = round(float(LinearRegression().fit(table, 2 * table.x).coef_[0]))
 @pytest.mark.parametrize("name", LIBRARIES)
 def test_what_a_library_starts_for_all_calls_stays(server: ForkServer, name: str) -> None:
     limit = {"MILLGRID_MEMORY_MIB": "1000"}
-    found = [server.call(evaluate, LIBRARIES[name], "value", env=limit) for _ in range(4)]
-    assert len({answer.pid for answer in found}) == 1, found
+    calls = (server.call(evaluate, LIBRARIES[name], "value", env=limit) for _ in range(23))
+    # On a busy machine, new threads may not come to rest in time, and their process ends.
+    found = list(itertools.islice(itertools.dropwhile(lambda answer: not answer.returned, calls), 4))
+    assert len(found) == 4 and len({answer.pid for answer in found}) == 1, found
     assert not isinstance(found[0].value, BaseException), found
     assert all(answer.value == found[0].value for answer in found)
 

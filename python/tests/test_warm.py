@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import signal
@@ -86,7 +87,9 @@ def test_calls_go_on_when_the_interpreter_they_come_from_is_killed(client: millg
         servers = [pid for pid in children if b"millgrid_call.py" in _command(pid)]
         assert servers
         for pid in servers:
-            os.kill(pid, signal.SIGKILL)
+            # A process that waits for its next call ends with its server.
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
         assert [ex.submit(pow, 2, n).result(60) for n in range(4)] == [1, 2, 4, 8]
 
 
@@ -94,7 +97,7 @@ def _command(pid: int) -> bytes:
     try:
         with open(f"/proc/{pid}/cmdline", "rb") as file:
             return file.read()
-    except FileNotFoundError:
+    except (FileNotFoundError, ProcessLookupError):
         return b""
 
 
