@@ -56,7 +56,7 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
 }
 
 fn multi_node_job(number: u32) -> JobSpec {
-    let resources = Some(v1::Resources { cpu_milli: u64::from(number) * 1_000, ..Default::default() });
+    let resources = Some(v1::Resources { cpu_milli: u64::from(number) * 10, ..Default::default() });
     JobSpec { nodes: SESSIONS as u32 + number, resources, ..clients::job(format!("nodes-{number}")) }
 }
 
