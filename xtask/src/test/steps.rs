@@ -111,12 +111,14 @@ fn fmt(surroundings: &Surroundings) -> anyhow::Result<Tally> {
 
 /// Clippy has compiled the workspace, and cargo repeats the warnings of a crate that is up to date.
 fn clippy(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    let (ended, output) = logged(surroundings, "clippy", &mut build_all(surroundings.workspace))?;
-    if ended == Ended::Success && !output.lines().any(is_warning_count) {
-        return Ok(Tally::PASSED);
+    for mut build in builds(surroundings.workspace) {
+        let (ended, output) = logged(surroundings, "clippy", &mut build)?;
+        if ended != Ended::Success || output.lines().any(is_warning_count) {
+            show(surroundings, "clippy", ended, &output);
+            return Ok(Tally::FAILED);
+        }
     }
-    show(surroundings, "clippy", ended, &output);
-    Ok(Tally::FAILED)
+    Ok(Tally::PASSED)
 }
 
 /// Whether this is the line by which cargo sums up the warnings of a crate.
@@ -134,14 +136,20 @@ fn doc(surroundings: &Surroundings) -> anyhow::Result<Tally> {
 }
 
 fn build(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    plain(surroundings, "build", build_all(surroundings.workspace))
+    let mut tally = Tally::default();
+    for (name, build) in ["build", "build-soak"].into_iter().zip(builds(surroundings.workspace)) {
+        tally.add(&plain(surroundings, name, build)?);
+    }
+    Ok(tally)
 }
 
-fn build_all(workspace: &Workspace) -> Command {
-    let mut build = with_tests(workspace, "build");
-    // `--tests` leaves out a test program with `test = false`.
-    build.args(["--bins", "--examples", "--tests", "--test=soak", "--keep-going"]);
-    build
+/// `--tests` leaves out a test program with `test = false`, even if the same command names it.
+fn builds(workspace: &Workspace) -> [Command; 2] {
+    ["--tests", "--test=soak"].map(|tests| {
+        let mut build = with_tests(workspace, "build");
+        build.args(["--bins", "--examples", tests, "--keep-going"]);
+        build
+    })
 }
 
 /// Cargo, for a verb that compiles tests. With the features of single packages, half of all crates would be compiled again.
