@@ -77,8 +77,8 @@ pub const SOAK: &[Step] = &[
     Step { name: "doc", about: "cargo doc, warnings denied", run: doc },
 ];
 
-/// The version of uv that builds the tests' Python environments.
-const UV: &str = "uv==0.9.17";
+/// The version of uv that builds the tests' Python environments: that of `packer/requirements.txt`.
+const UV: &str = "uv==0.13.15";
 
 /// The tests of single sign-on run an OpenID provider from npm.
 pub const NPM: (&str, &str) = ("npm", "npm");
