@@ -17,7 +17,7 @@ pub enum Request {
     Call { path: String, message: Bytes },
     /// Ends a call; nothing more is sent for it.
     Cancel,
-    /// Allows so many more messages of a stream.
+    /// The number of further messages that a stream may send.
     Credit(u32),
 }
 

@@ -24,7 +24,7 @@ pub struct Summary {
     wall_ms: i64,
 }
 
-/// The content of a [`Summary`]. Equal questions about the same state have the same answer, whoever asks.
+/// The content of a [`Summary`]. Equal questions about the same state have the same answer for all callers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Question {
     /// `CountJobs`.

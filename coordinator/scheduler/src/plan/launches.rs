@@ -23,7 +23,7 @@ use crate::{
 const JOBS: usize = 256;
 /// A survey turns to no further job after this many looks at workers.
 const BUDGET: usize = 100_000;
-/// For so many boot times after its back-off, a zone that has failed is tried after the others.
+/// A zone that has failed is tried last for this number of boot times after its back-off.
 const DOUBTED_BOOTS: u64 = 8;
 
 /// A group that may grow.

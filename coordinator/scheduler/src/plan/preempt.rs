@@ -14,7 +14,7 @@ use self::search::{Found, Search, Want};
 use super::{Planner, lanes::Head, worker::Worker};
 use crate::{State, job::Job, limits, preemption::Grounds, requirements::Requirements, shape::Shape};
 
-/// After a search, plans search no more for one millisecond for each so many leases. This bounds the cost of claimants
+/// The pause after a search, in milliseconds, is the number of leases divided by this. It bounds the cost of claimants
 /// that wait on a large grid.
 const LEASES_PER_MS: u64 = 100;
 

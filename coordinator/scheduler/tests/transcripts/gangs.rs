@@ -35,7 +35,7 @@ impl Storm {
         choices[self.below(choices.len())]
     }
 
-    /// A worker joins anew, which ends its last session.
+    /// Opens a new session for a worker, which ends its previous one.
     fn join(&mut self, worker: usize) {
         self.obey(&format!("join worker=w{worker} cpu=2"));
         self.sessions[worker] = self.sessions.iter().max().unwrap() + 1;

@@ -14,7 +14,7 @@ use proto::internal::Sample;
 use tracing::warn;
 
 const NAME: &str = "series";
-/// The file is rewritten without its expired samples after so many appended ones: 6 hours.
+/// The number of appended samples (6 hours) after which the file is rewritten without the expired ones.
 const APPENDS: usize = 2_160;
 
 pub struct SampleFile {

@@ -99,7 +99,7 @@ impl Queue {
         Ok(windows)
     }
 
-    /// Keeps so many tasks queued for this long.
+    /// Keeps `depth` tasks queued for `span`.
     pub async fn keep(&mut self, fleet: &Fleet, depth: u64, span: Duration) -> anyhow::Result<()> {
         let start = Instant::now();
         while start.elapsed() < span {
