@@ -11,7 +11,7 @@ mod trusted_clock;
 use proto::internal::Entry;
 use scheduler::{Applied, Outcome, State};
 
-pub(crate) use self::calls::{check_rights, delete, pause, resume};
+pub(crate) use self::calls::{check_rights, delete, pause};
 use self::{
     calls::Handlers,
     questions::{Purpose, Questions},
@@ -130,6 +130,6 @@ impl Schedules {
 
     /// The handlers of the calls that ask the calendar.
     pub(crate) fn handlers(&mut self) -> Handlers<'_> {
-        Handlers::new(&mut self.questions, self.trusted_ms.is_some())
+        Handlers::new(&mut self.questions, self.trusted_ms)
     }
 }

@@ -243,7 +243,8 @@ calls! {
     GetSchedule(asked)    Clients LeaderRead Permission::AnyRole => schedules.handlers().get(context, &asker, asked);
     ListSchedules(asked)  Clients LeaderRead Permission::AnyRole => schedules.handlers().list(context, &asker, &asked);
     PauseSchedule(asked)  Clients Write Permission::AnyRole => schedules::pause(&asker, asked);
-    ResumeSchedule(asked) AnySubmitter Write Permission::SubmitSomewhere => schedules::resume(&asker, asked);
+    ResumeSchedule(asked) AnySubmitter Write Permission::SubmitSomewhere =>
+        schedules.handlers().resume(context, &asker, asked);
     RunSchedule(asked)    AnySubmitter Write Permission::SubmitSomewhere =>
         schedules.handlers().run(context, marks, asker, asked);
     BackfillSchedule(asked) AnySubmitter Write Permission::SubmitSomewhere =>

@@ -18,7 +18,7 @@ use scheduler::{Rejection, ScheduleOutcome, State};
 use super::{
     jobs,
     questions::{Kind, PendingWrite, Purpose, Questions, expression_of},
-    timetable,
+    timetable, trusted_clock,
 };
 use crate::{
     auth::authorization::{Action, Rights, queue_of},
@@ -92,11 +92,6 @@ pub(crate) fn pause(asker: &Asker, mut asked: v1::PauseScheduleRequest) -> Comma
     Command::PauseSchedule(PauseSchedule { request, owner: owner_or_caller(asked.owner, asker), name: asked.name })
 }
 
-pub(crate) fn resume(asker: &Asker, mut asked: v1::ResumeScheduleRequest) -> Command {
-    let request = stamp("resume", asker, &mut asked, |asked| &mut asked.request_id);
-    Command::ResumeSchedule(ResumeSchedule { request, name: asked.name, caller: Some(asker.caller.clone()) })
-}
-
 pub(crate) fn delete(
     context: &mut Context,
     asker: &Asker,
@@ -110,12 +105,13 @@ pub(crate) fn delete(
 /// The handlers that ask the calendar before they answer or propose.
 pub(crate) struct Handlers<'s> {
     questions: &'s mut Questions,
-    is_clock_trusted: bool,
+    /// The time of day; absent while the members' clocks can't be trusted.
+    trusted_ms: Option<i64>,
 }
 
 impl<'s> Handlers<'s> {
-    pub(super) fn new(questions: &'s mut Questions, is_clock_trusted: bool) -> Self {
-        Self { questions, is_clock_trusted }
+    pub(super) fn new(questions: &'s mut Questions, trusted_ms: Option<i64>) -> Self {
+        Self { questions, trusted_ms }
     }
 
     pub(crate) fn set(
@@ -138,6 +134,32 @@ impl<'s> Handlers<'s> {
             PendingWrite { asker, request, name, kind: Kind::Set { definition, jobs, dry_run } },
         );
         Ok(())
+    }
+
+    pub(crate) fn resume(
+        &self,
+        context: &mut Context,
+        asker: &Asker,
+        mut asked: v1::ResumeScheduleRequest,
+    ) -> Result<(), Refusal> {
+        self.check_reset(context, &asker.caller.name, &asked.name)?;
+        let request = stamp("resume", asker, &mut asked, |asked| &mut asked.request_id);
+        let resume = ResumeSchedule { request, name: asked.name, caller: Some(asker.caller.clone()) };
+        context.propose(Command::ResumeSchedule(resume), Waiter::Write(asker.call))
+    }
+
+    /// `set` and `resume` reset a last slot that lies far ahead of their entry's time. One wrong clock can decide that
+    /// time, and past slots would then fire again. So the trusted time must confirm it.
+    fn check_reset(&self, context: &Context, owner: &str, name: &str) -> Result<(), Refusal> {
+        let (schedule, wall_ms) = (context.state().find_schedule(owner, name), context.wall_ms());
+        let is_confirmed = self.trusted_ms.is_some_and(|trusted_ms| trusted_clock::is_near(trusted_ms, wall_ms));
+        if is_confirmed || !schedule.is_ok_and(|schedule| timetable::is_ahead(schedule, wall_ms)) {
+            return Ok(());
+        }
+        let message =
+            format!("the last slot of schedule `{name}` lies in the future, and the grid's clock may be wrong");
+        let hint = "try again once the coordinators' clocks have agreed for a minute";
+        Err(refusal::refusal(Code::Unavailable, "CLOCK_UNTRUSTED", message, hint))
     }
 
     pub(crate) fn run(
@@ -216,6 +238,7 @@ impl<'s> Handlers<'s> {
                     self.reply(context, call, Response::Schedule(view));
                     return Ok(());
                 }
+                self.check_reset(context, &caller.name, &name)?;
                 Command::SetSchedule(SetSchedule { request, name, definition, caller: Some(caller) })
             }
             Kind::Run { version } => {
@@ -295,7 +318,7 @@ impl<'s> Handlers<'s> {
                 schedule.name
             ));
         }
-        if !self.is_clock_trusted {
+        if self.trusted_ms.is_none() {
             view.warnings.push(
                 "nothing fires until a majority of the coordinators' clocks agree, and have been steady for a minute"
                     .to_owned(),

@@ -65,7 +65,7 @@ impl TrustedClock {
     }
 }
 
-fn is_near(one_ms: i64, other_ms: i64) -> bool {
+pub(super) fn is_near(one_ms: i64, other_ms: i64) -> bool {
     one_ms.abs_diff(other_ms) <= JUMP_MS
 }
 

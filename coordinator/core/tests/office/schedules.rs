@@ -193,6 +193,23 @@ fn a_last_slot_far_ahead_raises_an_alarm_until_the_schedule_is_resumed() {
 }
 
 #[test]
+fn a_change_under_clocks_that_are_briefly_behind_fires_no_slot_again() {
+    for request in [resume(), Request::SetSchedule(every("* * * * *"))] {
+        let mut grid = Grid::new();
+        grid.set(&admin(), every("* * * * *"));
+        grid.pass_seconds(35);
+        grid.errors_ms = [-WRONG_MS; 3];
+        grid.pass_seconds(2);
+        assert_eq!(grid.call(&admin(), request.clone()).unwrap_err().reason, "CLOCK_UNTRUSTED");
+        grid.errors_ms = [0; 3];
+        grid.pass_seconds(2);
+        grid.call(&admin(), request).unwrap();
+        grid.pass_seconds(5);
+        assert_eq!(grid.runs(), [(1, RAN)]);
+    }
+}
+
+#[test]
 fn three_days_down_give_one_run_or_none_if_that_is_too_late() {
     let minutes = 3 * 24 * 60;
     let caught_up = vec![(minutes - 60, SlotReason::Missed), (minutes, RAN)];
