@@ -522,7 +522,10 @@ impl World {
                 let object = self.store.object(&object_name(job, ordinal)).map(|key| key.attempt);
                 let accepted = everything.published(job, ordinal).map(|(attempt, ..)| attempt);
                 let succeeded = task.state() == proto::v1::TaskState::Succeeded;
-                if succeeded && (object.is_none() || object != accepted) {
+                // Node 0 may finish the job before another node has started, which then has nothing to publish.
+                let key = Key { job, ordinal, attempt: task.attempt };
+                let is_spare = view.terms.launches_first && ordinal > 0 && !self.oracle.was_started(key);
+                if succeeded && (object != accepted || (object.is_none() && !is_spare)) {
                     let detail =
                         format!("task {job}.{ordinal} succeeded with {accepted:?}, its output is of {object:?}");
                     self.oracle.violated("I5", detail);

@@ -124,8 +124,9 @@ impl Step<'_> {
         let gang = job.extra_mut().gang.take().expect("a node belongs to an attempt");
         let (terms, mut ends) = (job.terms.clone(), take_ends(job));
         let key = |ordinal| AttemptKey { job_id: id, ordinal, attempt };
-        if terms.launches_first && ends[0].is_success() {
-            // The command ended before an eviction reached it, and the other nodes only served it.
+        if terms.launches_first && ends[0].is_success() && !terms.ask.has_outputs {
+            // The command ended before an eviction reached it, and the other nodes only served it. An evicted node
+            // uploads no outputs, so a job that has some must run again.
             for end in ends.iter_mut().filter(|end| end.fact.cause == Cause::Preempted) {
                 (end.fact.cause, end.fact.exit_code, end.fact.signal) = (Cause::ExitCode, 0, 0);
             }
