@@ -14,13 +14,7 @@ pub struct Progress {
 impl Progress {
     /// A bar, which is hidden unless it is wanted and stderr is a terminal.
     pub fn new(wanted: bool) -> Self {
-        let shown = wanted && has_terminal();
-        let target = if shown { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
-        let bar = ProgressBar::with_draw_target(Some(0), target);
-        if let Ok(style) = ProgressStyle::with_template("{bar:30} {pos}/{len} tasks  {msg}  {elapsed}") {
-            bar.set_style(style);
-        }
-        Self { bar, jobs: BTreeMap::new() }
+        Self { bar: bar(wanted, 0, "{bar:30} {pos}/{len} tasks  {msg}  {elapsed}"), jobs: BTreeMap::new() }
     }
 
     /// Updates the bar for a changed job.
@@ -33,6 +27,16 @@ impl Progress {
         self.bar.set_position(sum(1));
         self.bar.set_message(format!("{} running, {} failed", sum(2), sum(3)));
     }
+}
+
+/// A bar with an `indicatif` template, which is hidden unless it is wanted and stderr is a terminal.
+pub fn bar(wanted: bool, length: u64, template: &str) -> ProgressBar {
+    let target = if wanted && has_terminal() { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
+    let bar = ProgressBar::with_draw_target(Some(length), target);
+    if let Ok(style) = ProgressStyle::with_template(template) {
+        bar.set_style(style);
+    }
+    bar
 }
 
 /// Whether stderr can show a bar, and `NO_COLOR` doesn't forbid it.

@@ -269,6 +269,15 @@ impl Core {
         self.context.take_effects()
     }
 
+    /// With [`Settings::lazy_pools`], the local time before which a leader without input grants, evicts, starts and stops
+    /// nothing. The expiry of sessions is not considered.
+    pub fn wake_ms(&self) -> Option<u64> {
+        let planning = self.planning.wake_ms().filter(|_| !self.sessions.heard().is_empty());
+        let local = |log_ms: u64| self.context.now_ms().saturating_add(log_ms.saturating_sub(self.context.log_ms()));
+        let timers = planning.into_iter().chain(self.state().next_timer_ms()).map(local);
+        timers.chain(self.pools.wake_ms(&self.context)).min()
+    }
+
     /// The newest digest of the whole state, with its log index.
     pub fn newest_whole_digest(&self) -> Option<(u64, [u8; 32])> {
         self.marks.newest_whole()

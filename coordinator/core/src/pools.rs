@@ -29,6 +29,7 @@ mod launches;
 mod orders;
 mod status;
 mod stuck;
+mod wake;
 
 pub(crate) use self::{demand::Needs, explain::explain};
 
@@ -36,6 +37,8 @@ pub(crate) use self::{demand::Needs, explain::explain};
 const LOOK_MS: u64 = 500;
 /// Interval between evaluations after work has come to an idle grid, or machines were asked for.
 const PROMPT_LOOK_MS: u64 = 40;
+/// The longest interval between evaluations of a large simulated pool.
+const LAZY_LOOK_MS: u64 = 15_000;
 /// The longest interval between log entries while a machine's timeout is running.
 const TICK_MS: u64 = 15_000;
 /// A new leader waits this long for existing workers to reconnect before it starts more machines.
@@ -55,6 +58,8 @@ pub(crate) struct Pools {
     seen: (u64, bool),
     /// Log time of the last tick that was proposed here.
     ticked_ms: u64,
+    /// The applied index at the last evaluation; `None` if the fleet has answered since.
+    looked_index: Option<u64>,
     /// Local time of this leader's first evaluation.
     since_ms: Option<u64>,
 }
@@ -76,8 +81,13 @@ impl Pools {
         if !context.state().has_pools() || !self.is_due(context, has_granted) {
             return;
         }
-        self.seen = (context.state().next_machine(), is_idle(context));
         self.looked_ms = context.now_ms();
+        if context.settings().lazy_pools && self.is_unchanged(context) && self.needs.wake().is_after(self.looked_ms) {
+            return;
+        }
+        self.seen = (context.state().next_machine(), is_idle(context));
+        self.looked_index = Some(context.applied_index());
+        self.needs.wake_mut().clear();
         let since_ms = *self.since_ms.get_or_insert(context.now_ms());
         let unheard = heard.len() < context.state().sessions().len();
         let hears_all = !unheard || context.now_ms() >= since_ms + HEARING_MS;
@@ -113,11 +123,26 @@ impl Pools {
     fn is_due(&self, context: &Context, has_granted: bool) -> bool {
         let passed_ms = context.now_ms().saturating_sub(self.looked_ms);
         if has_granted {
-            return passed_ms >= 2 * LOOK_MS;
+            return passed_ms >= 2 * look_ms(context);
         }
+        passed_ms >= self.interval_ms(context)
+    }
+
+    fn interval_ms(&self, context: &Context) -> u64 {
         let (next_machine, was_idle) = self.seen;
-        let has_news = || next_machine != context.state().next_machine() || (was_idle && !is_idle(context));
-        passed_ms >= LOOK_MS || (passed_ms >= PROMPT_LOOK_MS && has_news())
+        let has_news = next_machine != context.state().next_machine() || (was_idle && !is_idle(context));
+        if has_news { PROMPT_LOOK_MS } else { look_ms(context) }
+    }
+
+    fn is_unchanged(&self, context: &Context) -> bool {
+        self.looked_index == Some(context.applied_index())
+    }
+
+    /// With [`Settings::lazy_pools`](crate::Settings), the local time of the next evaluation that may decide anything.
+    pub(crate) fn wake_ms(&self, context: &Context) -> Option<u64> {
+        let earliest_ms = self.looked_ms + self.interval_ms(context);
+        let wake_ms = if self.is_unchanged(context) { self.needs.wake().ms()? } else { 0 };
+        context.state().has_pools().then_some(wake_ms.max(earliest_ms))
     }
 
     /// The next leader's log time goes on from the last entry. Without entries, leaders that change often would never see a
@@ -141,6 +166,7 @@ impl Pools {
         {
             self.launches.heard_of(&order.pool, &order.group, zones);
         }
+        self.looked_index = None;
         self.orders.done(context, &mut self.needs, done);
     }
 
@@ -148,6 +174,14 @@ impl Pools {
     pub(crate) fn needs(&self) -> &Needs {
         &self.needs
     }
+}
+
+/// An evaluation looks at every machine, so a simulation makes them less often above 50 machines.
+fn look_ms(context: &Context) -> u64 {
+    if !context.settings().lazy_pools {
+        return LOOK_MS;
+    }
+    ((context.state().sessions().len() as u64).pow(2) / 5).clamp(LOOK_MS, LAZY_LOOK_MS)
 }
 
 fn is_idle(context: &Context) -> bool {

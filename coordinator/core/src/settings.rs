@@ -21,6 +21,9 @@ pub struct Settings {
     pub pools: Vec<Pool>,
     /// The most machines that the fleet starts or stops in one call.
     pub fleet_batch: usize,
+    /// Whether pools are evaluated only after a change or at a known deadline. This is for simulations whose fleet never
+    /// fails: retries, lists of groups and metrics have no such deadlines.
+    pub lazy_pools: bool,
     /// Bucket and prefix of the grid's own objects, e.g. `s3://dev/.millgrid/`.
     pub grid_prefix: String,
     /// The folders of S3 that jobs may use.
@@ -61,6 +64,7 @@ impl Settings {
             leaving: Vec::new(),
             pools: Vec::new(),
             fleet_batch: 1,
+            lazy_pools: false,
             grid_prefix: String::new(),
             folders: Patterns::default(),
             disk: String::new(),

@@ -3,7 +3,7 @@
 use crate::random::Random;
 
 /// Chances in a thousand; all 0 where nothing goes wrong.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Faults {
     /// The leader is lost between a decision and the fleet's call.
     pub lost_leader: u64,

@@ -4,14 +4,12 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use coordinator_core::{CallId, Core, Effect, FleetOrder, Input, Settings};
-use proto::internal::{Caller, call_request::Request, call_response::Response};
+use proto::internal::{Caller, Command, Entry, ExpireSession, call_request::Request, call_response::Response, command};
 use proto::v1::{AttemptKey, CoordinatorMessage, Role, coordinator_message::Message};
 use scheduler::State;
 
-/// The interval between renewals of a session; longer than in a real grid, to keep the simulation fast.
-pub(crate) const RENEW_MS: u64 = 60_000;
-/// A session ends so long after its worker should have renewed it, as in a grid.
-const EXPIRY_MS: u64 = 32_000;
+/// Simulated workers never renew, and their sessions end only by [`Leader::expire`].
+const NEVER_MS: u64 = u64::MAX / 8;
 
 /// An output of the leader.
 #[derive(Debug)]
@@ -37,25 +35,28 @@ pub(crate) struct Leader {
     index: u64,
     term: u64,
     now_ms: u64,
+    /// The lead of the clock over log time, which stands still between a term's last entry and the next term.
+    log_lag_ms: u64,
     /// Stored segments of the history that the core hasn't heard of yet.
     stored: VecDeque<u32>,
 }
 
 impl Leader {
-    /// An elected leader with an empty state.
-    pub fn new(now_ms: u64) -> Self {
+    /// An elected leader with an empty state; see [`Settings::lazy_pools`].
+    pub fn new(now_ms: u64, lazy_pools: bool) -> Self {
         let settings = Settings {
-            renew_interval_ms: RENEW_MS,
-            session_lifetime_ms: RENEW_MS + EXPIRY_MS - 5_000,
-            silent_after_ms: RENEW_MS + 12_000,
-            session_expiry_ms: RENEW_MS + EXPIRY_MS,
-            failover_expiry_ms: 2 * RENEW_MS,
+            lazy_pools,
+            renew_interval_ms: NEVER_MS,
+            session_lifetime_ms: NEVER_MS,
+            silent_after_ms: NEVER_MS,
+            session_expiry_ms: NEVER_MS,
+            failover_expiry_ms: NEVER_MS,
             snapshot_bytes: u64::MAX,
             snapshot_commands: u64::MAX,
             ..Settings::new("forecast".to_owned(), 1)
         };
         let core = Core::new(settings, 0, State::new());
-        let mut leader = Self { core, index: 0, term: 0, now_ms, stored: VecDeque::new() };
+        let mut leader = Self { core, index: 0, term: 0, now_ms, log_lag_ms: 0, stored: VecDeque::new() };
         leader.elect();
         // The new leader raises the rules version step by step to its own.
         leader.settle();
@@ -70,6 +71,22 @@ impl Leader {
         self.term += 1;
         self.step(Input::Role { term: self.term, leading: true });
         self.commit(Bytes::new());
+        self.log_lag_ms = self.now_ms - self.state().time_ms();
+    }
+
+    /// Ends a worker's session, if it has one, by the entry that a leader proposes when renewals stay away.
+    pub fn expire(&mut self, worker: &str) {
+        let Some((session, _)) = self.state().session_of(worker) else { return };
+        let expire =
+            command::Command::ExpireSession(ExpireSession { session, reason: "its machine is gone".to_owned() });
+        let (time_ms, wall_ms) = (self.now_ms - self.log_lag_ms, self.now_ms as i64);
+        let commands = vec![Command { command: Some(expire) }];
+        self.commit(proto::entry::encode(&Entry { proposer: 0, sequence: 0, time_ms, wall_ms, commands }));
+    }
+
+    /// The time before which the core does nothing by itself.
+    pub fn wake_ms(&self) -> Option<u64> {
+        self.core.wake_ms()
     }
 
     pub fn term(&self) -> u64 {

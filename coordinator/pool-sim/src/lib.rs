@@ -20,4 +20,4 @@ pub use outcome::{Moment, Outcome};
 pub use storm::{Storm, storm};
 pub use terms::{Policy, Terms};
 pub use trace::{COLUMNS, Job, MOST_JOBS, Malformed, Trace};
-pub use world::{Stuck, play};
+pub use world::{Stuck, play, play_observed};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use coordinator_core::{CallId, Input};
 use proto::internal::{Caller, WorkerConnect, call_request::Request};
 use proto::v1::{
-    AttemptKey, Capacity, Cause, Ended, OpenSession, Renew, Report, ReportItem, Role, SpotNotice, WorkerMessage,
+    AttemptKey, Capacity, Cause, Ended, OpenSession, Report, ReportItem, Role, SpotNotice, WorkerMessage,
     open_session::Resume, report_item::Item, worker_message::Message,
 };
 
@@ -32,8 +32,6 @@ pub(crate) struct Machine {
     pub worker: String,
     /// The time when billing for the machine began.
     pub since_ms: u64,
-    /// The time when an attempt last ended on the machine.
-    pub ended_ms: u64,
     /// The stream of the machine's worker, once that has joined.
     pub call: Option<CallId>,
     session: Option<u64>,
@@ -103,11 +101,9 @@ impl Machine {
         self.call.filter(|_| self.is_attached)
     }
 
-    /// The messages that renew the session, with the Spot notice if there is one.
-    pub fn renew(&self) -> Vec<Input> {
-        let Some(call) = self.stream() else { return Vec::new() };
-        let notice = self.reclaimed.then(|| says(call, Message::SpotNotice(SpotNotice {})));
-        notice.into_iter().chain([says(call, Message::Renew(Renew::default()))]).collect()
+    /// The message with the Spot notice, if there is one and the worker has a session.
+    pub fn notice(&self) -> Option<Input> {
+        self.stream().filter(|_| self.reclaimed).map(|call| says(call, Message::SpotNotice(SpotNotice {})))
     }
 
     /// Ends an attempt; returns whether it was still running.

@@ -66,8 +66,12 @@ impl Outcome {
         self.evicted_cpu_ms as f64 / 3_600_000.0
     }
 
-    pub(crate) fn note(&mut self, now: Moment) {
+    /// Records the load `now`; the load `before` has lasted until then.
+    pub(crate) fn note(&mut self, before: Moment, now: Moment) {
         self.most = self.most.max(now.machines);
+        // The last sample is a maximum, and must not stand for a quiet time after it.
+        let end_ms = self.moments.last().map(|last| last.at_ms + MOMENT_MS);
+        self.moments.extend(end_ms.filter(|end_ms| *end_ms < now.at_ms).map(|at_ms| Moment { at_ms, ..before }));
         match self.moments.last_mut() {
             // Samples within one interval are merged into their maximum.
             Some(last) if now.at_ms < last.at_ms + MOMENT_MS => {

@@ -54,8 +54,8 @@ impl Tracking {
         let figure = waiting as f64 / f64::from(in_service.max(1));
         // An empty group must grow even if fewer tasks wait than the target.
         let is_high = figure > self.target || (waiting > 0 && in_service == 0);
-        self.high = if is_high { self.high + 1 } else { 0 };
-        self.low = if figure < LOW_SHARE * self.target && !is_high { self.low + 1 } else { 0 };
+        self.high = if is_high { HIGH.min(self.high + 1) } else { 0 };
+        self.low = if figure < LOW_SHARE * self.target && !is_high { LOW.min(self.low + 1) } else { 0 };
         let needed = (waiting as f64 / self.target).ceil() as u32;
         if self.high >= HIGH {
             self.desired = self.desired.max(needed);

@@ -1,14 +1,13 @@
 //! A grid with simulated time: jobs, machines and workers around the coordinator's core.
 //!
-//! Time jumps from one event to the next. Without events the core's ticks back off to one every few seconds, so a day is
-//! simulated in seconds.
+//! Time jumps to the next event or to the core's next deadline, so a run's cost follows its events and not its length.
 
 mod fleet;
 mod talk;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use coordinator_core::{CallId, FleetDone, FleetOrder, FleetTask, Input};
+use coordinator_core::{CallId, FleetDone, FleetOrder, Input};
 use proto::internal::call_request::Request;
 use proto::v1::{
     Cause, CreateQueueRequest, IndexRange, JobSpec, Placement, PoolSettings, QueueSettings, Resources, SetPoolRequest,
@@ -18,7 +17,7 @@ use proto::v1::{
 use crate::{
     Job, Outcome, Trace,
     faults::Faults,
-    leader::{Leader, RENEW_MS},
+    leader::Leader,
     machine::{Key, Machine},
     outcome::Moment,
     random::Random,
@@ -30,12 +29,12 @@ use crate::{
 const POOL: &str = "pool";
 /// The queue of jobs that name none.
 const DEFAULT_QUEUE: &str = "default";
-/// The interval between ticks of the core while events happen.
-const LOOK_MS: u64 = 500;
-/// The longest interval between ticks while nothing happens.
-const SELDOM_MS: u64 = 8_000;
-/// Ticks stay frequent for so long after a machine has become empty. Otherwise it would be stopped later than in a grid.
-const EMPTIED_MS: u64 = 6_000;
+/// The interval between a coordinator's ticks: the core meets no deadline sooner after its last input.
+const TICK_MS: u64 = 50;
+/// The longest interval between ticks of the core under faults.
+const POLL_MS: u64 = 8_000;
+/// A session ends this long after its machine is gone, as in a grid.
+const EXPIRY_MS: u64 = 32_000;
 /// The clocks' time at the trace's beginning.
 const BEGIN_MS: u64 = 1_000_000;
 /// A run counts as stuck when tasks wait and none has started or ended for this long.
@@ -68,8 +67,8 @@ pub(crate) enum Event {
     Submit(usize),
     /// The worker of a machine joins, or comes back.
     Connect(u64),
-    /// All workers renew their sessions.
-    Renew,
+    /// The session of this worker, whose machine is gone, expires.
+    Expire(String),
     /// The process of a task ends.
     End(u64, Key),
     /// A machine is about to be taken back.
@@ -92,16 +91,6 @@ pub(crate) enum Event {
     Storm,
 }
 
-impl Event {
-    /// Whether the event is periodic, and so no reason to tick the core more often.
-    fn is_routine(&self) -> bool {
-        match self {
-            Self::Carry(order, _) | Self::Done(FleetDone { order, .. }, _) => order.task == FleetTask::List,
-            _ => matches!(self, Self::Renew | Self::Minute),
-        }
-    }
-}
-
 /// The simulated grid, with its jobs, machines and event queue.
 #[derive(Debug)]
 pub(crate) struct World<'t> {
@@ -110,16 +99,18 @@ pub(crate) struct World<'t> {
     pub terms: &'t Terms,
     policy: Policy,
     tracking: Tracking,
+    /// Whether target tracking's next data point is scheduled.
+    is_tracking: bool,
     pub faults: Faults,
     pub chance: Random,
     pub now_ms: u64,
     events: BTreeMap<(u64, u64), Event>,
     /// The last number given to an event, a machine or a call.
     last: u64,
-    /// The time of the core's next tick, and the interval since the last one.
-    look: (u64, u64),
     /// Machines by internal number, which need not be the number in their name.
     pub machines: BTreeMap<u64, Machine>,
+    /// The machines that may have something to report.
+    reporting: BTreeSet<u64>,
     /// The one instance that a group has started for each machine, by the machine's name.
     launched: BTreeMap<String, String>,
     /// The machine of each worker's call.
@@ -133,14 +124,27 @@ pub(crate) struct World<'t> {
     /// The longest run time in the trace.
     longest_ms: u64,
     pub outcome: Outcome,
+    /// The load after the last moment.
+    load: Moment,
     refused: Option<String>,
 }
 
 /// Plays a trace to its last task.
 pub fn play(trace: &Trace, terms: &Terms, policy: Policy) -> Result<Outcome, Stuck> {
+    play_observed(trace, terms, policy, |_| {})
+}
+
+/// Like [`play`], and passes the number of tasks that have started or were left out to `observe` from time to time.
+pub fn play_observed(
+    trace: &Trace,
+    terms: &Terms,
+    policy: Policy,
+    mut observe: impl FnMut(u64),
+) -> Result<Outcome, Stuck> {
     let mut world = World::new(trace, terms, policy, Faults::default());
     while !world.is_over() {
         world.advance()?;
+        observe(world.outcome.waits_ms.len() as u64 + world.outcome.too_large);
     }
     Ok(world.finish())
 }
@@ -148,18 +152,19 @@ pub fn play(trace: &Trace, terms: &Terms, policy: Policy) -> Result<Outcome, Stu
 impl<'t> World<'t> {
     pub fn new(trace: &'t Trace, terms: &'t Terms, policy: Policy, faults: Faults) -> Self {
         let mut world = Self {
-            leader: Leader::new(BEGIN_MS),
+            leader: Leader::new(BEGIN_MS, faults == Faults::default()),
             trace,
             terms,
             policy,
             tracking: Tracking::new(trace, terms),
+            is_tracking: policy == Policy::Tracking,
             faults,
             chance: Random::new(terms.seed),
             now_ms: BEGIN_MS,
             events: BTreeMap::new(),
             last: 0,
-            look: (BEGIN_MS, LOOK_MS),
             machines: BTreeMap::new(),
+            reporting: BTreeSet::new(),
             launched: BTreeMap::new(),
             streams: BTreeMap::new(),
             jobs: BTreeMap::new(),
@@ -168,6 +173,7 @@ impl<'t> World<'t> {
             progress_ms: BEGIN_MS,
             longest_ms: trace.jobs().iter().map(|job| job.run_ms).max().unwrap_or_default(),
             outcome: Outcome::default(),
+            load: Moment::default(),
             refused: None,
         };
         world.set_up();
@@ -205,7 +211,6 @@ impl<'t> World<'t> {
             Policy::Always => (0..self.terms.max).for_each(|_| self.launch(0)),
         }
         self.after(0, Event::Submit(0));
-        self.after(RENEW_MS, Event::Renew);
         self.settle();
     }
 
@@ -248,35 +253,36 @@ impl<'t> World<'t> {
 
     /// Whether every job has come and gone.
     pub fn is_over(&self) -> bool {
-        self.unsubmitted == 0 && self.asked.is_empty() && self.leader.state().backlog().unended_jobs == 0
+        self.unsubmitted == 0 && self.is_idle()
+    }
+
+    fn is_idle(&self) -> bool {
+        self.asked.is_empty() && self.leader.state().backlog().unended_jobs == 0
     }
 
     /// Goes on to the next moment at which something may happen.
     pub fn advance(&mut self) -> Result<(), Stuck> {
-        let next_ms = self.events.first_key_value().map(|((at_ms, _), _)| *at_ms);
-        let backlog = self.leader.state().backlog();
-        // The core does nothing by itself for a grid that is empty.
-        let is_empty =
-            self.machines.is_empty() && backlog.unended_jobs == 0 && self.leader.state().machines(POOL).is_empty();
-        let look_ms = if is_empty && next_ms.is_some() { u64::MAX } else { self.look.0 };
-        self.now_ms = next_ms.unwrap_or(u64::MAX).min(look_ms).max(self.now_ms);
+        let event_ms = self.events.first_key_value().map(|((at_ms, _), _)| *at_ms);
+        // The core has no deadlines for the retries that faults cause, so it is polled while there is a machine or a job.
+        let is_empty = || self.is_idle() && self.machines.is_empty() && self.leader.state().machines(POOL).is_empty();
+        let poll_ms = (self.faults != Faults::default() && !is_empty()).then_some(self.now_ms + POLL_MS);
+        let wake_ms = self.leader.wake_ms().map(|wake_ms| wake_ms.max(self.now_ms + TICK_MS));
+        self.now_ms = [event_ms, poll_ms, wake_ms].into_iter().flatten().min().unwrap_or(self.now_ms + PATIENCE_MS);
         self.leader.set_time(self.now_ms);
-        let mut has_happened = false;
         while let Some(event) = self.due() {
-            has_happened |= !event.is_routine();
+            if !matches!(event, Event::Minute) {
+                self.resume_tracking();
+            }
             self.happen(event);
         }
         self.settle();
-        let may_go = |machine: &Machine| machine.running.is_empty() && self.now_ms < machine.ended_ms + EMPTIED_MS;
-        let shrinks = self.policy == Policy::Pool && self.machines.values().any(may_go);
-        let gap_ms = if has_happened || shrinks { LOOK_MS } else { (2 * self.look.1).min(SELDOM_MS) };
-        self.look = (self.now_ms + gap_ms, gap_ms);
         self.note();
         if let Some(why) = self.refused.take() {
             return Err(Stuck::Refused(why));
         }
-        let is_idle = backlog.queued_tasks > 0 && backlog.leased_tasks == 0;
-        let patience_ms = PATIENCE_MS + if is_idle { 0 } else { self.longest_ms };
+        let backlog = self.leader.state().backlog();
+        let is_stalled = backlog.queued_tasks > 0 && backlog.leased_tasks == 0;
+        let patience_ms = PATIENCE_MS + if is_stalled { 0 } else { self.longest_ms };
         if backlog.unended_jobs > 0 && self.now_ms > self.progress_ms + patience_ms {
             let since_seconds = (self.progress_ms - BEGIN_MS) / 1_000;
             return Err(Stuck::Waiting { waiting: backlog.queued_tasks + backlog.leased_tasks, since_seconds });
@@ -294,10 +300,10 @@ impl<'t> World<'t> {
         match event {
             Event::Submit(place) => self.submit(place),
             Event::Connect(number) => self.connect(number),
-            Event::Renew => {
-                let renewals = self.machines.values().flat_map(Machine::renew);
-                renewals.for_each(|input| self.leader.step(input));
-                self.after(RENEW_MS, Event::Renew);
+            // Proposals that are under way must reach the log first.
+            Event::Expire(worker) => {
+                self.settle();
+                self.leader.expire(&worker);
             }
             Event::End(number, key) => {
                 let run_ms = self.job(key.0).map_or(0, |job| job.run_ms);
@@ -306,7 +312,7 @@ impl<'t> World<'t> {
             Event::Notice(number) => {
                 if let Some(machine) = self.machines.get_mut(&number) {
                     machine.reclaimed = true;
-                    machine.renew().into_iter().for_each(|input| self.leader.step(input));
+                    machine.notice().into_iter().for_each(|input| self.leader.step(input));
                 }
             }
             Event::Reclaim(number) => {
@@ -364,19 +370,20 @@ impl<'t> World<'t> {
     fn end(&mut self, number: u64, key: Key, cause: Cause, run_ms: u64) {
         let Some(machine) = self.machines.get_mut(&number) else { return };
         if machine.end(key, cause, run_ms) {
-            machine.ended_ms = self.now_ms;
+            self.reporting.insert(number);
             self.progress_ms = self.now_ms;
         }
     }
 
     fn note(&mut self) {
         let backlog = self.leader.state().backlog();
-        self.outcome.note(Moment {
+        let load = Moment {
             at_ms: self.now_ms - BEGIN_MS,
             machines: self.machines.len() as u32,
             waiting: backlog.queued_tasks,
             running: backlog.leased_tasks,
-        });
+        };
+        self.outcome.note(std::mem::replace(&mut self.load, load), load);
     }
 
     /// The outcome, with all machines billed until now.

@@ -1,7 +1,7 @@
 //! Traces are read and played, and pools hold on bad days.
 #![allow(clippy::unwrap_used)]
 
-use pool_sim::{Job, Outcome, Policy, Terms, Trace, play, storm};
+use pool_sim::{Job, Outcome, Policy, Terms, Trace, play, play_observed, storm};
 use proto::v1::Capacity;
 
 const HEADER: &str = "submit_seconds,tasks,cpus,memory_mib,seconds";
@@ -148,4 +148,35 @@ fn an_eviction_loses_the_work_of_its_victim() {
     assert_eq!((outcome.evictions, outcome.lost), (1, 0));
     assert!((1_190_000..=1_200_000).contains(&outcome.evicted_cpu_ms), "ten minutes of two cpus: {outcome:?}");
     assert!(outcome.waits_ms[0] < 1_000 && outcome.end_ms > 4_300_000, "{outcome:?}");
+}
+
+#[test]
+fn a_task_of_a_month_takes_no_more_steps_than_one_of_an_hour() {
+    for policy in [Policy::Pool, Policy::Tracking, Policy::Always] {
+        let steps = |seconds: u64| {
+            let mut started = Vec::new();
+            play_observed(&trace(&format!("0,1,1,0,{seconds}")), &terms(), policy, |tasks| started.push(tasks))
+                .unwrap();
+            assert_eq!(started.last(), Some(&1));
+            started.len()
+        };
+        let (hour, month) = (steps(3_600), steps(30 * 86_400));
+        assert!(month <= hour + 1 && hour < 50, "{policy:?}: {hour} and {month} steps");
+    }
+}
+
+#[test]
+fn a_pool_grows_without_any_event_when_running_tasks_outlast_their_estimate() {
+    // Five machines hold a backlog of 6,000 s, which the five waiting tasks exceed when the first has run for 1,200 s.
+    let terms = Terms { backlog_ms: Some(1_200_000), ..terms() };
+    let waits_ms = play(&trace("0,10,2,0,86400\n"), &terms, Policy::Pool).unwrap().waits_ms;
+    assert!(waits_ms[4] < 63_000 && (1_320_000..1_325_000).contains(&waits_ms[5]), "{waits_ms:?}");
+}
+
+#[test]
+fn the_samples_show_an_empty_pool_between_two_jobs() {
+    let terms = Terms { idle_ms: Some(0), ..terms() };
+    let moments = play(&trace("0,1,1,0,1\n86400,1,1,0,1\n"), &terms, Policy::Pool).unwrap().moments;
+    let at_noon = moments.iter().rfind(|moment| moment.at_ms < 43_200_000).unwrap();
+    assert_eq!((at_noon.machines, at_noon.running), (0, 0), "{moments:?}");
 }

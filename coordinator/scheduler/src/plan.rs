@@ -101,6 +101,7 @@ pub fn plan_near<'s>(
     cursor: &Cursor,
     budget: usize,
 ) -> Plan {
+    let heard = relevant(state, heard);
     run(Planner { locality: Some(locality), ..Planner::new(state, heard, budget) }, heard, &[], cursor)
 }
 
@@ -114,7 +115,22 @@ pub fn plan_with(
     budget: usize,
 ) -> Plan {
     let joining: Vec<WorkerDescriptor> = joining.iter().map(|open| WorkerDescriptor::of(open, state.wall_ms)).collect();
+    let heard = relevant(state, heard);
     run(Planner::new(state, heard, budget), heard, &joining, cursor)
+}
+
+/// The sessions that a plan must look at: none while nothing waits and no room is kept. Otherwise each of thousands of
+/// workers that reconnect after a failover would cause a look at all the others.
+fn relevant<'h>(state: &State, heard: &'h BTreeSet<u64>) -> &'h BTreeSet<u64> {
+    static NONE: BTreeSet<u64> = BTreeSet::new();
+    let indexes = &state.indexes;
+    let nothing_waits = indexes.ready.is_empty() && indexes.grown.is_empty() && indexes.orphans.is_empty();
+    let keeps_room = || {
+        !state.gang_reservations.is_empty()
+            || state.queues.values().any(|queue| queue.reservation.is_some())
+            || (state.preempts() && state.sessions.values().any(|session| !session.claims.is_empty()))
+    };
+    if nothing_waits && !keeps_room() { &NONE } else { heard }
 }
 
 fn run<'s>(mut planner: Planner<'s>, heard: &BTreeSet<u64>, joining: &'s [WorkerDescriptor], cursor: &Cursor) -> Plan {
@@ -185,9 +201,14 @@ struct Taken {
 
 impl<'s> Planner<'s> {
     fn new(state: &'s State, heard: &BTreeSet<u64>, budget: usize) -> Self {
-        let heard = heard.iter().filter_map(|id| Some((*id, state.sessions.get(id)?)));
-        let mut workers: Vec<Worker> =
-            heard.filter(|(_, session)| session.accepts()).map(|(id, session)| Worker::of(id, session)).collect();
+        // Both are sorted, and one pass over the two costs a fraction of a lookup for each session.
+        let mut sessions = state.sessions.iter().peekable();
+        let mut workers = Vec::with_capacity(heard.len());
+        for id in heard {
+            while sessions.next_if(|(other, _)| *other < id).is_some() {}
+            let session = sessions.next_if(|(other, _)| *other == id).map(|(_, session)| session);
+            workers.extend(session.filter(|session| session.accepts()).map(|session| Worker::of(*id, session)));
+        }
         let of_pools = workers.iter_mut().filter(|worker| state.pools.contains_key(&*worker.about.pool));
         of_pools.for_each(|worker| worker.tenure = Tenure::Pooled);
         let mut capacity = Shape::default();

@@ -1,7 +1,8 @@
 //! `millgrid pool simulate`
 
-use std::{fs, path::PathBuf, time::Duration};
+use std::{fs, path::PathBuf, sync::Arc, time::Duration};
 
+use indicatif::ProgressFinish;
 use pool_sim::{Outcome, Policy, Terms, Trace};
 use proto::v1::{self, Capacity, GetPoolRequest};
 
@@ -11,6 +12,7 @@ use crate::{
     failure::Failure,
     globals::Format,
     grammar::{duration, numbers, resources},
+    progress,
     view::{counted, forecast::Forecast, worker::cpus},
 };
 
@@ -98,19 +100,8 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
         let (max, cpus) = (terms.max, cpus(terms.machine.cpu_milli));
         context.note(&format!("simulated up to {max} machines of {cpus} cpus; `--max` and `--cpus` change that"));
     }
-    let trace = std::sync::Arc::new(trace);
-    let play = |policy| {
-        let (trace, terms) = (trace.clone(), terms.clone());
-        tokio::task::spawn_blocking(move || pool_sim::play(&trace, &terms, policy))
-    };
-    let playing = [Policy::Pool, Policy::Tracking, Policy::Always].map(play);
-    let mut outcomes = Vec::new();
-    for played in playing {
-        let outcome = played.await.map_err(|error| Failure::local(format!("the simulation failed: {error}")))?;
-        outcomes.push(outcome.map_err(|stuck| {
-            Failure::infeasible(stuck.to_string()).hint("simulate larger machines with `--cpus` and `--mem`")
-        })?);
-    }
+    let trace = Arc::new(trace);
+    let mut outcomes = play(&trace, &terms, context).await?;
     if let Some(bound) = outcomes.last_mut() {
         bound.machine_ms = trace.least_machine_ms(&terms.machine);
     }
@@ -121,6 +112,26 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
         context.note(&format!("{} shows machines and waiting tasks", path.display()));
     }
     Ok(())
+}
+
+/// Plays the trace under all policies at once, with one progress bar.
+async fn play(trace: &Arc<Trace>, terms: &Terms, context: &Context) -> Result<Vec<Outcome>, Failure> {
+    let policies = [Policy::Pool, Policy::Tracking, Policy::Always];
+    let (length, template) = (trace.tasks() * policies.len() as u64, "{bar:30} {percent}% simulated  {elapsed}");
+    let bar = progress::bar(!context.globals.quiet, length, template).with_finish(ProgressFinish::AndClear);
+    let playing = policies.map(|policy| {
+        let (trace, terms, bar, mut shown) = (Arc::clone(trace), terms.clone(), bar.clone(), 0);
+        let observe = move |tasks| bar.inc(tasks - std::mem::replace(&mut shown, tasks));
+        tokio::task::spawn_blocking(move || pool_sim::play_observed(&trace, &terms, policy, observe))
+    });
+    let mut outcomes = Vec::new();
+    for played in playing {
+        let outcome = played.await.map_err(|error| Failure::local(format!("the simulation failed: {error}")))?;
+        outcomes.push(outcome.map_err(|stuck| {
+            Failure::infeasible(stuck.to_string()).hint("simulate larger machines with `--cpus` and `--mem`")
+        })?);
+    }
+    Ok(outcomes)
 }
 
 fn show(context: &Context, outcomes: &[Outcome], price: Option<f64>) -> Result<(), Failure> {

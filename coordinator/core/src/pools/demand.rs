@@ -14,6 +14,7 @@ use scheduler::{Deferred, Demand, GangDemand};
 use super::{
     status::{Look, tell},
     stuck::Stuck,
+    wake::Wake,
 };
 use crate::{
     core::context::Context,
@@ -49,6 +50,7 @@ pub(crate) struct Needs {
     round: Round,
     /// The needs of multi-node jobs, as of this look.
     gangs: GangDemand,
+    wake: Wake,
 }
 
 #[derive(Debug, Default)]
@@ -112,6 +114,14 @@ impl Needs {
         &self.gangs
     }
 
+    pub(super) fn wake(&self) -> &Wake {
+        &self.wake
+    }
+
+    pub(super) fn wake_mut(&mut self) -> &mut Wake {
+        &mut self.wake
+    }
+
     /// Grows the first group that lacks machines. Returns false if it has looked at all, and none does.
     pub(super) fn grow_one(&mut self, context: &mut Context, heard: &BTreeSet<u64>, looks: &[Look]) -> bool {
         let groups = looks.iter().flat_map(|look| look.terms.groups.iter().map(move |group| (look, &*group.name)));
@@ -164,7 +174,8 @@ impl Needs {
         known.short_since_ms = if is_short { known.short_since_ms.or(Some(now_ms)) } else { None };
         let boot_ms = terms.boot_ms.max(LEAST_BOOT_MS);
         // Estimates may be wrong: after a shortage of two boot times, overdue jobs get their machines.
-        let waited = known.short_since_ms.is_some_and(|since_ms| now_ms >= since_ms.saturating_add(2 * boot_ms));
+        let waited_ms = known.short_since_ms.map_or(u64::MAX, |since_ms| since_ms.saturating_add(2 * boot_ms));
+        let (waited, share_ms) = (now_ms >= waited_ms, boot_ms.max(terms.backlog_ms));
         // Machines of other groups may be unable to run the queued tasks.
         let serving = look.kept().filter(|machine| machine.group == group && !machine.draining).count() as u32;
         let overdue_ms = overdue_ms(boot_ms, terms.backlog_ms, serving);
@@ -173,7 +184,7 @@ impl Needs {
         worth = worth.max(demand.urgent);
         if worth < useful {
             let (_, work_ms) = state.work_for_a_machine(name, group, context.log_ms());
-            let machines = u32::try_from(work_ms.div_ceil(boot_ms.max(terms.backlog_ms))).unwrap_or(u32::MAX);
+            let machines = u32::try_from(work_ms.div_ceil(share_ms)).unwrap_or(u32::MAX);
             worth = worth.max(machines.saturating_sub(serving));
         }
         let wanted = useful.min(worth);
@@ -183,6 +194,11 @@ impl Needs {
         }
         if more == 0 && useful > 0 {
             self.round.deferred.push(Deferred { pool: name.clone(), group: group.to_owned(), machines: useful });
+            if context.settings().lazy_pools {
+                let age_ms = demand.machines.iter().map(|submit_ms| context.wall_ms().abs_diff(*submit_ms)).max();
+                self.wake.at(waited_ms.max(now_ms + overdue_ms.saturating_sub(age_ms.unwrap_or_default())));
+                self.wake.when_work_exceeds(context, (name, group), share_ms.saturating_mul(serving.into()));
+            }
         }
         (more > 0).then_some(Lack { more, wanted })
     }
@@ -233,7 +249,9 @@ impl Needs {
             // A short task may have come and gone between two looks.
             let since_ms = since_ms.max(machine.worked_ms);
             let is_in_the_way = machine.draining && context.state().backlog().queued_tasks > 0;
-            if now_ms < since_ms.saturating_add(if is_in_the_way { LEAST_IDLE_MS } else { patience_ms }) {
+            let due_ms = since_ms.saturating_add(if is_in_the_way { LEAST_IDLE_MS } else { patience_ms });
+            if now_ms < due_ms {
+                self.wake.at(context.now_ms().saturating_add(due_ms - now_ms));
                 continue;
             }
             if machine.draining {

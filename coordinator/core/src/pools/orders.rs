@@ -139,6 +139,8 @@ impl Orders {
             let since_ms = *self.lost_since_ms.entry(name.clone()).or_insert(context.now_ms());
             if context.now_ms() >= since_ms.saturating_add(boot_ms) {
                 needs.replace(context, (pool, count), name, "its worker is gone");
+            } else {
+                needs.wake_mut().at(since_ms.saturating_add(boot_ms));
             }
             return false;
         }

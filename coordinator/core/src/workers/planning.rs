@@ -42,6 +42,11 @@ impl Planning {
         self.just_granted
     }
 
+    /// The log time from which another plan is due without any further change; 0 while a pass is unfinished.
+    pub(crate) fn wake_ms(&self) -> Option<u64> {
+        if self.clean { self.wake_ms } else { Some(0) }
+    }
+
     pub(crate) fn state_changed(&mut self) {
         self.clean = false;
         self.changed_in_pass = true;

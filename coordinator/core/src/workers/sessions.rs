@@ -7,7 +7,10 @@
 mod machines;
 mod notes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+};
 
 use proto::{
     Timestamp,
@@ -37,6 +40,10 @@ use crate::{
     workers::{grants::SentSpecs, locality::Caches},
 };
 
+/// All sessions are checked for their deadlines this many times in a renewal interval: less often the more there are.
+const CHECKS: RangeInclusive<u64> = 3..=30;
+/// The number of sessions whose deadlines are checked in a renewal interval, as far as [`CHECKS`] allows.
+const CHECKED_SESSIONS: u64 = 30_000;
 /// The drain reason shown for a worker whose machine is being reclaimed.
 const RECLAIM_REASON: &str = "spot reclaim: its machine is being taken back";
 /// The reason given to a worker that asks for a session which its certificate doesn't cover.
@@ -483,7 +490,8 @@ impl Sessions {
     pub(crate) fn tick(&mut self, context: &mut Context) {
         let (now_ms, log_ms) = (context.now_ms(), context.log_ms());
         self.begin_renewal_round(context);
-        if now_ms < self.last_tended_ms + limits::RENEWAL_ROUND_MS {
+        let checks = (CHECKED_SESSIONS / self.standings.len().max(1) as u64).clamp(*CHECKS.start(), *CHECKS.end());
+        if now_ms < self.last_tended_ms + limits::RENEWAL_ROUND_MS.max(context.settings().renew_interval_ms / checks) {
             return;
         }
         self.last_tended_ms = now_ms;

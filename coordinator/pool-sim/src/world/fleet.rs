@@ -2,7 +2,7 @@
 
 use coordinator_core::{CallId, FleetDone, FleetOrder, FleetTask, Input};
 
-use super::{BEGIN_MS, Event, MINUTE_MS, NOTICE_MS, Policy, RENEW_MS, STOPPED_MS, World};
+use super::{BEGIN_MS, EXPIRY_MS, Event, MINUTE_MS, NOTICE_MS, Policy, STOPPED_MS, World};
 use crate::{
     faults::{Fault, Faults},
     machine::Machine,
@@ -25,8 +25,6 @@ impl World<'_> {
         if self.terms.spot_loss > 0.0 && self.policy != Policy::Always {
             let mean_ms = HOUR_MS / -(1.0 - self.terms.spot_loss).ln();
             let lost_ms = boot_ms + NOTICE_MS + self.chance.wait(mean_ms) as u64;
-            // The loss comes just before a renewal, so that the session expires as soon after it as in a real grid.
-            let lost_ms = (self.now_ms - BEGIN_MS + lost_ms).next_multiple_of(RENEW_MS) - 1 - (self.now_ms - BEGIN_MS);
             self.after(lost_ms - NOTICE_MS, Event::Notice(number));
             self.after(lost_ms - STOPPED_MS, Event::Reclaim(number));
             self.after(lost_ms, Event::Lose(number));
@@ -40,6 +38,9 @@ impl World<'_> {
         if let Some(call) = machine.call {
             self.streams.remove(&call);
             self.leader.step(Input::Hangup { call });
+        }
+        if self.leader.state().session_of(&machine.worker).is_some() || machine.call.is_some() {
+            self.after(EXPIRY_MS, Event::Expire(machine.worker));
         }
     }
 
@@ -141,8 +142,17 @@ impl World<'_> {
         }
     }
 
-    /// Target tracking looks at the figure of this minute.
+    /// Schedules target tracking's next data point, if it was suspended.
+    pub(super) fn resume_tracking(&mut self) {
+        if self.policy == Policy::Tracking && !std::mem::replace(&mut self.is_tracking, true) {
+            self.after(MINUTE_MS - (self.now_ms - BEGIN_MS) % MINUTE_MS, Event::Minute);
+        }
+    }
+
+    /// Target tracking looks at the figure of this minute. If that changes nothing, neither would the next, so it is
+    /// suspended until something else happens.
     pub(super) fn track(&mut self) {
+        let before = self.tracking.clone();
         let waiting = self.leader.state().backlog().queued_tasks;
         let in_service = self.machines.values().filter(|machine| machine.call.is_some()).count() as u32;
         let (desired, there) = (self.tracking.decide(waiting, in_service), self.machines.len() as u32);
@@ -152,6 +162,9 @@ impl World<'_> {
         let idle = self.machines.iter().filter(|(_, machine)| machine.is_idle()).map(|(number, _)| *number);
         let spare: Vec<u64> = idle.take(there.saturating_sub(desired) as usize).collect();
         spare.into_iter().for_each(|number| self.remove(number));
-        self.after(MINUTE_MS, Event::Minute);
+        self.is_tracking = false;
+        if self.tracking != before || self.machines.len() as u32 != there {
+            self.resume_tracking();
+        }
     }
 }

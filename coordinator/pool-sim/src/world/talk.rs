@@ -2,7 +2,7 @@
 
 use std::collections::btree_map::Entry;
 
-use coordinator_core::{CallId, Input};
+use coordinator_core::CallId;
 use proto::v1::{AttemptKey, Cause};
 
 use super::{BEGIN_MS, Event, World};
@@ -15,8 +15,10 @@ impl World<'_> {
     /// Lets workers report and the leader answer, until both have nothing more to say.
     pub(super) fn settle(&mut self) {
         loop {
-            let reports: Vec<Input> = self.machines.values_mut().filter_map(Machine::report).collect();
-            reports.into_iter().for_each(|report| self.leader.step(report));
+            for number in std::mem::take(&mut self.reporting) {
+                let report = self.machines.get_mut(&number).and_then(Machine::report);
+                report.into_iter().for_each(|report| self.leader.step(report));
+            }
             let told = self.leader.settle();
             if told.is_empty() {
                 return;
@@ -32,9 +34,10 @@ impl World<'_> {
         match told {
             Told::Instructed(call, grants, kills) => self.instructed(call, &grants, &kills),
             Told::Opened(call, session) => {
-                if let Some(machine) = self.machine_of(call) {
-                    machine.opened(session);
-                }
+                let Some(machine) = self.machine_of(call) else { return };
+                machine.opened(session);
+                machine.notice().into_iter().for_each(|notice| self.leader.step(notice));
+                self.reporting.extend(self.streams.get(&call));
             }
             Told::Over(call) => {
                 if let Some(machine) = self.machine_of(call) {
