@@ -308,11 +308,12 @@ fn clean(directory: &Path) -> io::Result<Option<Spare>> {
 /// Empties a folder that has at most [`FILES`] files and no subfolders; returns whether it is empty now.
 fn remove_files(folder: &Path) -> io::Result<bool> {
     // A task may have put a link in its place, to a folder of somebody else's files.
-    let opened = files::directory(folder)?;
+    let mut opened = Dir::new(files::directory(folder)?)?;
     let is_dots = |entry: &DirEntry| matches!(entry.file_name().to_bytes(), b"." | b"..");
-    let entries = Dir::read_from(&opened)?.filter(|entry| !entry.as_ref().is_ok_and(is_dots));
+    let entries = opened.by_ref().filter(|entry| !entry.as_ref().is_ok_and(is_dots));
     let entries: Vec<DirEntry> = entries.take(FILES + 1).collect::<Result<_, _>>()?;
-    let remove = |entry: &DirEntry| unlinkat(&opened, entry.file_name(), AtFlags::empty()).is_ok();
+    let opened = opened.fd()?;
+    let remove = |entry: &DirEntry| unlinkat(opened, entry.file_name(), AtFlags::empty()).is_ok();
     Ok(entries.len() <= FILES && entries.iter().all(remove))
 }
 
