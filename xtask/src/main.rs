@@ -1,11 +1,13 @@
 //! The project's own commands, run as `cargo xtask COMMAND`.
 
+mod bench;
 mod demo;
 mod docs;
 mod fuzz;
 mod install;
 mod package;
 mod process;
+mod prove;
 mod python;
 mod test;
 mod tidy;
@@ -56,15 +58,9 @@ enum Command {
         programs: PathBuf,
     },
     /// Run the benchmarks of docs/benchmarks.md
-    Bench {
-        /// One figure's name; all if left out. `pools`: pools beside AWS's target
-        /// tracking. `python`, or one of its figures: calls of functions beside Ray and Dask.
-        /// `staging`: inputs and outputs beside s5cmd. `dashboard`: its pages on a large grid
-        name: Option<String>,
-        /// `json` for one document
-        #[arg(short, long, value_parser = ["table", "json"], default_value = "table")]
-        output: String,
-    },
+    Bench(bench::Options),
+    /// Check the guarantees by a long simulation and an hour of real processes under random faults. Needs root
+    Prove(prove::Options),
     /// Run the whole grid on one thread from a seed, with faults
     Simulate {
         /// --seed S, --seeds N, --minutes M, --plant BUG, --plant list, --scenario NAME, --twice
@@ -114,7 +110,9 @@ enum Command {
 impl Command {
     fn profile(&self) -> Profile {
         match self {
-            Self::Install { .. } | Self::Package { .. } | Self::Wheel { .. } | Self::Bench { .. } => Profile::Release,
+            Self::Install { .. } | Self::Package { .. } | Self::Wheel { .. } | Self::Bench(_) | Self::Prove(_) => {
+                Profile::Release
+            }
             _ => Profile::Dev,
         }
     }
@@ -145,22 +143,8 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::RecordInterface { checkout, programs } => {
             test::compat::record(&workspace, &interrupt, &checkout, &programs)
         }
-        Command::Bench { name: Some(name), output } if name.starts_with("python") => {
-            python::bench(&workspace, &interrupt, &name, &output)
-        }
-        Command::Bench { name: Some(name), output } if name == "pools" => {
-            anyhow::ensure!(output == "table", "`bench pools` prints a table alone");
-            let traces = workspace.root.join("tests/bench/traces");
-            let mut compare = workspace.built("pool-sim", &interrupt)?;
-            compare.arg("compare").arg(traces);
-            process::replace(compare)
-        }
-        Command::Bench { name, output } => {
-            workspace.build_binaries(&interrupt)?;
-            let mut bench = workspace.built("bench", &interrupt)?;
-            bench.args(name).args(["-o", &output]);
-            process::replace(bench)
-        }
+        Command::Bench(options) => bench::run(&workspace, &interrupt, &options),
+        Command::Prove(options) => prove::run(&workspace, &interrupt, &options),
         Command::Simulate { arguments } => {
             let mut simulate = workspace.built("simulation", &interrupt)?;
             simulate.args(arguments);
@@ -190,7 +174,7 @@ mod tests {
     #[test]
     fn programs_that_ship_or_are_measured_are_optimised_and_the_others_have_checks() {
         let profile = |command: &str| Options::parse_from(["xtask", command]).command.profile();
-        assert_eq!(["install", "package", "wheel", "bench"].map(profile), [Profile::Release; 4]);
+        assert_eq!(["install", "package", "wheel", "bench", "prove"].map(profile), [Profile::Release; 5]);
         assert_eq!(["demo", "test", "soak", "day", "simulate", "fuzz"].map(profile), [Profile::Dev; 6]);
     }
 }

@@ -16,12 +16,6 @@ use crate::{
 /// Interpreters that will do, the newest first.
 pub const INTERPRETERS: [&str; 5] = ["python3.13", "python3.12", "python3.11", "python3.10", "python3"];
 
-/// Libraries that the benchmarked functions use. Pandas imports pyarrow where it is installed.
-const LIBRARIES: [&str; 4] = ["numpy", "pandas", "pyarrow", "scikit-learn"];
-
-/// The packages that Millgrid is compared with.
-const PEERS: [&str; 3] = ["ray", "dask", "distributed"];
-
 /// An environment with pip.
 pub struct Environment {
     /// The environment's interpreter.
@@ -67,6 +61,23 @@ impl Environment {
         Ok(Some(Self { python }))
     }
 
+    /// Like [`Self::open`] in a folder of this name, with the Python package of this checkout and these requirements.
+    pub fn with_package(
+        workspace: &Workspace,
+        name: &str,
+        requirements: &[&str],
+        interrupt: &Interrupt,
+    ) -> anyhow::Result<Self> {
+        let (environment, package) =
+            (Self::open(&workspace.target.join("xtask").join(name), interrupt)?, workspace.root.join("python"));
+        let mut needs = environment.pip(["install"]);
+        needs.args(requirements).arg(format!("{}[s3]", package.display()));
+        for mut install in [needs, environment.reinstall(&package)] {
+            process::output(&mut install, interrupt).context("pip can't install the packages")?;
+        }
+        Ok(environment)
+    }
+
     /// The environment's interpreter with these arguments.
     pub fn command<const N: usize>(&self, arguments: [&str; N]) -> Command {
         let mut command = Command::new(&self.python);
@@ -88,24 +99,6 @@ impl Environment {
         install.arg(package);
         install
     }
-}
-
-/// `cargo xtask bench python`: compares function calls on Millgrid with other frameworks.
-pub fn bench(workspace: &Workspace, interrupt: &Interrupt, name: &str, output: &str) -> anyhow::Result<ExitCode> {
-    workspace.build_binaries(interrupt)?;
-    let package = workspace.root.join("python");
-    let environment = Environment::open(&workspace.target.join("xtask/python-bench"), interrupt)?;
-    let mut needs = environment.pip(["install"]);
-    needs.args(LIBRARIES).args(PEERS).arg(format!("{}[s3]", package.display()));
-    for mut install in [needs, environment.reinstall(&package)] {
-        if !process::run(&mut install, interrupt)? {
-            bail!("pip can't install what is compared");
-        }
-    }
-    let mut figures = Command::new(&environment.python);
-    figures.arg(package.join("bench/figures.py")).args([name, "-o", output]).env_remove("PYTHONPATH");
-    figures.env("MILLGRID_PROGRAM", workspace.program("millgrid"));
-    process::replace(figures)
 }
 
 /// `cargo xtask aws-smoke`: `terraform/smoke.py`, with what it needs.

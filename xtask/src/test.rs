@@ -10,7 +10,7 @@ mod libtest;
 mod python;
 mod release;
 pub mod ruff;
-mod simulation;
+pub mod simulation;
 pub mod steps;
 mod ui;
 

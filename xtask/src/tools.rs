@@ -20,7 +20,7 @@ pub fn apt(needs: &[(&str, &str)], interrupt: &Interrupt) -> anyhow::Result<()> 
     let names = missing.join(" ");
     let can_install = rustix::process::geteuid().is_root() && on_path("apt-get").is_some();
     ensure!(can_install, "missing packages; install them as root with `apt-get install {names}`");
-    println!("   installing {names}");
+    eprintln!("   installing {names}");
     let install = [&["install", "--yes", "--no-install-recommends"], missing.as_slice()].concat();
     for arguments in [&["update"], install.as_slice()] {
         let mut apt = Command::new("apt-get");

@@ -22,6 +22,8 @@ pub struct Figure {
     pub spread: Option<Spread>,
     /// The machine's baseline, measured in the same run.
     pub reference: Option<f64>,
+    /// The spread of the samples behind the reference, if they are known.
+    pub reference_spread: Option<Spread>,
     /// `value` divided by `reference`.
     pub ratio: Option<f64>,
     /// The direction of the bounds `must` and `aim`.
@@ -77,17 +79,24 @@ pub struct Bar {
     bound: Bound,
     must: f64,
     aim: f64,
+    /// Whether the figure is left out, and not missed, if it wasn't measured.
+    pub is_optional: bool,
 }
 
 impl Bar {
     /// A bar with a lower bound.
     pub const fn at_least(name: &'static str, unit: &'static str, must: f64, aim: f64) -> Self {
-        Self { name, unit, bound: Bound::AtLeast, must, aim }
+        Self { name, unit, bound: Bound::AtLeast, must, aim, is_optional: false }
     }
 
     /// A bar with an upper bound.
     pub const fn at_most(name: &'static str, unit: &'static str, must: f64, aim: f64) -> Self {
-        Self { name, unit, bound: Bound::AtMost, must, aim }
+        Self { name, unit, bound: Bound::AtMost, must, aim, is_optional: false }
+    }
+
+    /// The same bar, for a figure that needs a program which may be missing.
+    pub const fn optional(self) -> Self {
+        Self { is_optional: true, ..self }
     }
 
     /// The figure for the median of these samples; without samples it has no value.
@@ -100,6 +109,11 @@ impl Bar {
         self.figure(samples, Some(reference))
     }
 
+    /// Like `against`, with the median of `references`.
+    pub fn beside(self, samples: &[f64], references: &[f64]) -> Figure {
+        Figure { reference_spread: Spread::of(references), ..self.against(samples, median(references.to_vec())) }
+    }
+
     fn figure(self, samples: &[f64], reference: Option<f64>) -> Figure {
         let value = (!samples.is_empty()).then(|| median(samples.to_vec()));
         let ratio = value.zip(reference).map(|(value, reference)| value / reference);
@@ -108,8 +122,9 @@ impl Bar {
             Bound::AtLeast => judged >= self.must,
             Bound::AtMost => judged <= self.must,
         });
-        let Self { name, unit, bound, must, aim } = self;
-        Figure { name, value, unit, spread: Spread::of(samples), reference, ratio, bound, must, aim, ok }
+        let Self { name, unit, bound, must, aim, .. } = self;
+        let (spread, reference_spread) = (Spread::of(samples), None);
+        Figure { name, value, unit, spread, reference, reference_spread, ratio, bound, must, aim, ok }
     }
 }
 
@@ -124,11 +139,6 @@ impl Figure {
 impl Report {
     /// The figures as an aligned table with a header.
     pub fn table(&self) -> String {
-        let number = |value: f64| match value.abs() {
-            tiny if tiny < 0.095 && tiny > 0.0 => format!("{value:.4}"),
-            small if small < 10.0 => format!("{value:.2}"),
-            _ => format!("{value:.0}"),
-        };
         let optional = |value: Option<f64>| value.map_or_else(|| "-".to_owned(), number);
         let header = ["figure", "value", "unit", "spread", "reference", "ratio", "must", "aim", ""].map(str::to_owned);
         let rows = self.figures.iter().map(|figure| {
@@ -145,7 +155,12 @@ impl Report {
                 optional(figure.value),
                 figure.unit.to_owned(),
                 spread.unwrap_or_else(|| "-".to_owned()),
-                optional(figure.reference),
+                match figure.reference_spread {
+                    Some(Spread { low, high, .. }) => {
+                        format!("{} ({}..{})", optional(figure.reference), number(low), number(high))
+                    }
+                    None => optional(figure.reference),
+                },
                 optional(figure.ratio),
                 format!("{sign} {}", number(figure.must)),
                 format!("{sign} {}", number(figure.aim)),
@@ -163,6 +178,15 @@ impl Report {
             table.push('\n');
         }
         table
+    }
+}
+
+/// A number with as many decimals as matter.
+pub fn number(value: f64) -> String {
+    match value.abs() {
+        tiny if tiny < 0.095 && tiny > 0.0 => format!("{value:.4}"),
+        small if small < 10.0 => format!("{value:.2}"),
+        _ => format!("{value:.0}"),
     }
 }
 

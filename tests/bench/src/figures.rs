@@ -8,9 +8,11 @@ mod failover;
 mod grid_start;
 mod latency;
 mod million;
+pub mod peers;
 mod pool_decision;
 mod pool_start;
 mod reads;
+mod scaling;
 mod sessions;
 mod spawn;
 mod staging;
@@ -34,10 +36,12 @@ pub struct Measurement {
     pub measure: fn() -> anyhow::Result<Vec<Figure>>,
 }
 
-/// Measurements that run only on request, since they need other programs, by the start of their figures' names.
-pub const ON_REQUEST: [(&str, Measurement); 2] = [
-    ("staging", Measurement { bars: &staging::BARS, measure: staging::measure }),
-    ("dashboard", Measurement { bars: &dashboard::BARS, measure: || without_workers(dashboard::measure) }),
+/// Measurements that run only on request, since they are long or need other programs, by the start of their figures' names.
+pub const ON_REQUEST: [(&str, &[Measurement]); 4] = [
+    ("peers", &peers::MEASUREMENTS),
+    ("scaling", &[Measurement { bars: &scaling::BARS, measure: scaling::measure }]),
+    ("staging", &[Measurement { bars: &staging::BARS, measure: staging::measure }]),
+    ("dashboard", &[Measurement { bars: &dashboard::BARS, measure: || without_workers(dashboard::measure) }]),
 ];
 
 /// The measurements that run by default.

@@ -1,17 +1,20 @@
 //! The figures of the README, measured on a grid of real processes on this machine.
 
+mod chart;
 mod figure;
 mod figures;
 mod load;
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
+    path::PathBuf,
     process::ExitCode,
 };
 
+use anyhow::Context;
 use clap::Parser;
 
-use crate::figure::{Figure, Report};
+use crate::figure::{Bar, Figure, Report};
 
 /// The allocator of the load program, which shares the machine with the grid that is measured.
 #[global_allocator]
@@ -21,11 +24,15 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[derive(Parser)]
 #[command(name = "bench", bin_name = "cargo xtask bench")]
 struct Options {
-    /// One figure's name, the start of several and a `*`, `staging` or `dashboard`; all but those two if left out
+    /// One figure's name, the start of several and a `*`, `peers`, `scaling`, `staging` or `dashboard`; all but those
+    /// four if left out
     name: Option<String>,
     /// How to write the result
     #[arg(short, long, value_enum, default_value = "table")]
     output: Format,
+    /// Draw the figures of `peers` into this SVG file
+    #[arg(long, value_name = "FILE")]
+    chart: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -40,7 +47,7 @@ fn main() -> anyhow::Result<ExitCode> {
     let mut options = Options::parse();
     let is_requested = |group: &str| options.name.as_ref().is_some_and(|name| name.starts_with(group));
     let requested = figures::ON_REQUEST.into_iter().find(|(group, _)| is_requested(group));
-    let measurements = requested.as_ref().map_or(&figures::MEASUREMENTS[..], |(_, one)| std::slice::from_ref(one));
+    let measurements = requested.map_or(&figures::MEASUREMENTS[..], |(_, measurements)| measurements);
     options.name.take_if(|name| requested.as_ref().is_some_and(|(group, _)| name == group));
     let is_meant =
         |wanted: &str, name: &str| wanted.strip_suffix('*').map_or(wanted == name, |start| name.starts_with(start));
@@ -60,6 +67,10 @@ fn main() -> anyhow::Result<ExitCode> {
     match options.output {
         Format::Table => print!("{}", report.table()),
         Format::Json => println!("{}", serde_json::to_string_pretty(&report)?),
+    }
+    if let Some(path) = &options.chart {
+        std::fs::write(path, chart::draw(&report.figures))
+            .with_context(|| format!("can't write {}", path.display()))?;
     }
     Ok(if report.figures.iter().all(|figure| figure.ok) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -82,5 +93,6 @@ fn measure(measurement: &figures::Measurement) -> Vec<Figure> {
         }
     };
     let found = |name: &str| measured.iter().find(|figure| figure.name == name).cloned();
-    measurement.bars.iter().map(|bar| found(bar.name).unwrap_or_else(|| bar.measured(&[]))).collect()
+    let missed = |bar: &Bar| (!bar.is_optional).then(|| bar.measured(&[]));
+    measurement.bars.iter().filter_map(|bar| found(bar.name).or_else(|| missed(bar))).collect()
 }

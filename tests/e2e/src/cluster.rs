@@ -29,7 +29,7 @@ use crate::{
     wait::{eventually, until},
 };
 
-/// The worker of every cluster.
+/// The first worker of every cluster.
 const WORKER: &str = "worker-1";
 
 /// Each coordinator's ports, on an address of its own: clients and workers, peers, metrics, load balancers.
@@ -43,7 +43,7 @@ pub enum Hosting {
     Network(Network),
 }
 
-/// Three coordinators, at most one worker, and the way to call `millgrid`. Whatever becomes of the test, its
+/// Three coordinators, workers, and the way to call `millgrid`. Whatever becomes of the test, its
 /// processes end with it.
 pub struct Cluster {
     place: Hosting,
@@ -77,12 +77,12 @@ impl Cluster {
             disks: Vec::new(),
             folder,
         };
-        for name in ["home", "work", "logs"].iter().chain(&COORDINATORS).chain([&WORKER]) {
+        for name in ["home", "work", "logs"].iter().chain(&COORDINATORS) {
             fs::create_dir(cluster.folder().join(name)).unwrap();
         }
         cluster.issue_certificates();
         COORDINATORS.iter().for_each(|name| cluster.configure_coordinator(name));
-        cluster.configure_worker();
+        cluster.prepare_worker(WORKER);
         cluster
     }
 
@@ -171,10 +171,10 @@ impl Cluster {
         until("the worker has joined", ELECTED, || self.millgrid(["worker", "show", WORKER]).code == 0);
     }
 
-    /// Starts a coordinator, or the worker.
+    /// Starts a coordinator or a worker.
     #[track_caller]
     pub fn start_one(&mut self, name: &str) {
-        let program = if name == WORKER { "millgrid-worker" } else { "millgrid-coordinator" };
+        let program = if self.addresses.contains_key(name) { "millgrid-coordinator" } else { "millgrid-worker" };
         let log = OpenOptions::new().create(true).append(true).open(self.log_file(name)).unwrap();
         let mut command = self.program(program, name, &[]);
         command.stdout(log.try_clone().unwrap()).stderr(log);
@@ -236,6 +236,19 @@ impl Cluster {
         child.wait().unwrap();
     }
 
+    /// Kills a worker together with its keeper and tasks.
+    #[track_caller]
+    pub fn kill_machine(&mut self, name: &str) {
+        self.kill(name);
+        kill_processes_of(&self.data(name));
+    }
+
+    /// The names of the processes that were started and have ended by themselves.
+    pub fn exited(&mut self) -> Vec<String> {
+        let has_exited = |_: &String, child: &mut Child| child.try_wait().unwrap().is_some();
+        self.processes.extract_if(.., has_exited).map(|(name, _)| name).collect()
+    }
+
     /// Waits until a process ends by itself: its exit code, as a shell says it.
     #[track_caller]
     pub fn exit_code(&mut self, name: &str, limit: Duration) -> i32 {
@@ -250,7 +263,7 @@ impl Cluster {
         fs::read_to_string(self.log_file(name)).unwrap_or_default()
     }
 
-    /// A coordinator's data directory.
+    /// A coordinator's data directory, or a worker's state directory.
     pub fn data(&self, name: &str) -> PathBuf {
         self.folder().join(name)
     }
@@ -276,13 +289,17 @@ impl Cluster {
 
     /// Starts `millgrid` on a host, with all coordinators as endpoints.
     pub fn start_millgrid_on<S: AsRef<OsStr>>(&self, host: &str, arguments: impl IntoIterator<Item = S>) -> Running {
-        let mut command = self.bare_command();
+        self.start_client_on(host, self.bare_command().args(arguments))
+    }
+
+    /// Starts a client program on a host, with the variables that name the grid.
+    pub fn start_client_on(&self, host: &str, command: &mut Command) -> Running {
         let endpoints: Vec<String> = COORDINATORS.iter().map(|name| self.endpoint(name)).collect();
-        command.env("MILLGRID_ENDPOINT", endpoints.join(",")).args(arguments);
+        command.env("MILLGRID_ENDPOINT", endpoints.join(","));
         for (variable, file) in [("CA", "ca.pem"), ("CERT", "ada.pem"), ("KEY", "ada.key")] {
             command.env(format!("MILLGRID_{variable}"), self.certificates().join(file));
         }
-        self.place.on(host, || Running::start(&mut command))
+        self.place.on(host, || Running::start(command))
     }
 
     /// The coordinators but this one.
@@ -295,7 +312,6 @@ impl Cluster {
         let ca = self.certificates();
         Running::start(self.bare_command().args(["cluster", "init-ca", "--out"]).arg(&ca)).output().ok();
         COORDINATORS.iter().for_each(|name| self.issue(&ca, "coordinator", name));
-        self.issue(&ca, "worker", WORKER);
         self.issue(&ca, "client", "ada");
     }
 
@@ -319,11 +335,15 @@ cpu_milli = 2000
         self.configure(name, &text);
     }
 
-    fn configure_worker(&self) {
+    /// Creates the certificate, configuration and state directory of a worker; it doesn't run yet.
+    #[track_caller]
+    pub fn prepare_worker(&self, name: &str) {
+        self.issue(&self.certificates(), "worker", name);
         let endpoints: Vec<String> = COORDINATORS.iter().map(|name| self.endpoint(name)).collect();
-        let state = self.folder().join(WORKER);
+        let state = self.data(name);
+        fs::create_dir(&state).unwrap();
         self.configure(
-            WORKER,
+            name,
             &format!("endpoints = {endpoints:?}\nstate_dir = {state:?}\ncpus = 2\ntask_users = 'none'\n"),
         );
     }

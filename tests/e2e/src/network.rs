@@ -107,6 +107,11 @@ impl Network {
         inside(&self.namespace(name), act)
     }
 
+    /// Moves the calling thread to a host for good.
+    pub fn enter(&self, name: &str) {
+        enter(&self.namespace(name));
+    }
+
     /// Silently drops all packets from the hosts `from` to the hosts `to`, as when a cable is pulled behind the next
     /// switch. The other direction is not affected.
     #[track_caller]
@@ -209,14 +214,18 @@ impl Drop for Network {
 
 /// Runs on a thread that is in the namespace; the others stay where they are.
 fn inside<T: Send>(namespace: &str, act: impl FnOnce() -> T + Send) -> T {
-    let file = File::open(Path::new(NAMES).join(namespace)).unwrap();
     thread::scope(|scope| {
         let thread = scope.spawn(|| {
-            move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
+            enter(namespace);
             act()
         });
         thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     })
+}
+
+fn enter(namespace: &str) {
+    let file = File::open(Path::new(NAMES).join(namespace)).unwrap();
+    move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
 }
 
 /// Removes what a test process that was killed left behind.

@@ -25,9 +25,14 @@ pub struct Uplink {
 impl Uplink {
     /// Connects a host to the grid.
     pub fn start(network: &Network, host: &str, grid: &Grid) -> Self {
+        Self::to(network, host, &grid.variable("MILLGRID_ENDPOINT"), &grid.variable("AWS_ENDPOINT_URL_S3"))
+    }
+
+    /// Connects a host to the comma-separated URLs of coordinators, if any, and to that of S3.
+    pub fn to(network: &Network, host: &str, coordinators: &str, s3: &str) -> Self {
         let [grid_is_held, s3_is_held] = [false; 2].map(|is_held| Arc::new(AtomicBool::new(is_held)));
-        for (variable, is_held) in [("MILLGRID_ENDPOINT", &grid_is_held), ("AWS_ENDPOINT_URL_S3", &s3_is_held)] {
-            for url in grid.variable(variable).split(',') {
+        for (urls, is_held) in [(coordinators, &grid_is_held), (s3, &s3_is_held)] {
+            for url in urls.split_terminator(',') {
                 let address: SocketAddr = url.split('/').nth(2).unwrap().parse().unwrap();
                 let (listener, is_held) =
                     (network.on(host, || TcpListener::bind(address).unwrap()), Arc::downgrade(is_held));

@@ -12,7 +12,7 @@ const MINUTES: &str = "40";
 const AT_ONCE: usize = 2;
 
 /// The simulated minutes within which each planted bug must be found.
-const PLANTED_MINUTES: &str = "600";
+pub const PLANTED_MINUTES: &str = "600";
 
 /// The planted bugs that CI looks for, one of each part that is simulated. `soak` looks for all.
 const PLANTS_IN_CI: [&str; 7] = [
@@ -50,7 +50,8 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     for (name, length, _) in SCENARIOS {
         tally.add(&play(surroundings, name, length)?);
     }
-    let (code, output) = simulate(surroundings, &["--seed", "1", "--twice"])?;
+    // In this seed, node 0 finishes a job before the other node has started.
+    let (code, output) = simulate(surroundings, &["--seed", "21", "--twice"])?;
     tally.add(&check("the same seed has the same history", code == Some(0), &output));
     tally.add(&find(surroundings, &PLANTS_IN_CI)?);
     Ok(tally)

@@ -165,7 +165,7 @@ fn install(surroundings: &Surroundings, needs: &[(&str, &str)]) {
 }
 
 fn units(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    install(surroundings, &[NPM]);
+    install(surroundings, &[("ip", "iproute2"), NPM]);
     let mut units = with_tests(surroundings.workspace, "test");
     units.args(["--tests", "--exclude", "e2e", "--no-fail-fast", "--", "--show-output"]).args(surroundings.filter);
     // This test needs the virtual machine of the step `cgroup2`, which runs it.

@@ -27,7 +27,7 @@ enum Others {
     Not(&'static [&'static str]),
 }
 
-const LAYERS: [Layer; 23] = [
+const LAYERS: [Layer; 24] = [
     Layer { package: "proto", members: &[], others: Others::Pure(&["tonic"]) },
     Layer { package: "scheduler", members: &["proto"], others: Others::Pure(&[]) },
     Layer { package: "replication", members: &["proto"], others: Others::Pure(&["raft", "slog", "rustix"]) },
@@ -118,6 +118,7 @@ const LAYERS: [Layer; 23] = [
         members: &["client", "coordinator-core", "e2e", "proto", "scheduler"],
         others: Others::Not(&["raft"]),
     },
+    Layer { package: "proof", members: &["client", "e2e", "proto"], others: Others::Not(&["raft"]) },
     // This crate's tests run the other programs with what it wrote.
     Layer {
         package: "machine",

@@ -24,16 +24,16 @@ const WAIT: Bar = Bar::at_most("replace_wait_ms", "ms", 50.0, 20.0);
 /// The bounds of this module's figures.
 pub const BARS: [Bar; 5] = [MEMORY, RESTART, PAUSE, REPLACED, WAIT];
 
-const JOBS: u64 = 1_000_000;
+pub const JOBS: u64 = 1_000_000;
 /// Jobs in one call.
-const BATCH: u64 = 1_000;
+pub const BATCH: u64 = 1_000;
 /// Jobs in a call while the pauses are measured: taking in a call is a pause too, and one of a thousand jobs isn't the
 /// snapshot's.
 const SMALL_BATCH: u64 = 100;
 /// Jobs submitted before measuring, to fill the bounded buffers of recent changes.
 const FIRST: u64 = 250_000;
 /// Calls under way.
-const CALLS: usize = 4;
+pub const CALLS: usize = 4;
 const RESTARTS: usize = 3;
 
 /// A grid without workers: all jobs stay queued.
@@ -104,7 +104,7 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
 }
 
 /// Submits so many jobs, so many in a call and several calls at a time; how many were accepted.
-async fn submit(clients: &[Jobs], count: u64, batch: u64) -> anyhow::Result<u64> {
+pub async fn submit(clients: &[Jobs], count: u64, batch: u64) -> anyhow::Result<u64> {
     let calls = clients.iter().enumerate().map(|(number, client)| {
         let mut client = client.clone();
         let share = (number as u64..count / batch).step_by(clients.len()).count();
@@ -128,7 +128,7 @@ async fn spec_bytes(mut client: Jobs) -> anyhow::Result<f64> {
 }
 
 /// Kills a follower and starts it again: until it has applied what the others have, and answers.
-async fn restart(grid: &Loaded, name: &str) -> anyhow::Result<f64> {
+pub async fn restart(grid: &Loaded, name: &str) -> anyhow::Result<f64> {
     let pid = grid.pid(name)?;
     let number = name.trim_start_matches('c').parse::<usize>()? - 1;
     process::kill(pid)?;

@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use crate::{
     figure::{Bar, Figure},
-    load::{Fleet, Loaded, check, process},
+    load::{Fleet, Loaded, Snapshot, check, process},
 };
 
 const CPU: Bar = Bar::at_most("sessions_cpu", "cores", 0.3, 0.1);
@@ -41,9 +41,11 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
         let due = SESSIONS as f64 * span / 3.0;
         ensure!(renewed > 0.9 * due, "only {renewed} of {due:.0} renewals were answered");
     }
+    let before = fleet.now();
     process::kill(leader)?;
     let back = fleet.all_renewed(PATIENCE).await?.as_secs_f64();
-    let lost = fleet.now().lost;
+    let Snapshot { lost, connections, streams, .. } = fleet.now();
+    eprintln!("  back by {} connections and {} streams", connections - before.connections, streams - before.streams);
     ensure!(lost == 0, "{lost} sessions were lost with the leader");
     grid.grid.dev("restart", &[&name]).ok();
     eprintln!("  {SESSIONS} sessions kept through a change of leader, 0 lost; {}", check::digests(grid));

@@ -1,6 +1,10 @@
 //! `spawn_ratio`: tiny tasks against the bare loop that does nothing but start and wait.
 
-use std::{path::Path, process::Command, time::Instant};
+use std::{
+    path::{Path, PathBuf},
+    process::Command,
+    time::Instant,
+};
 
 use anyhow::{Context, ensure};
 use e2e::{CommandLine, Grid, Options};
@@ -13,17 +17,14 @@ pub const RATIO: Bar = Bar::at_least("spawn_ratio", "tasks/s", 0.6, 0.85);
 pub const SANDBOXED: Bar = Bar::at_least("spawn_ratio_sandboxed", "tasks/s", 0.8, 0.9);
 
 /// Tasks, and processes of the bare loop.
-const TASKS: u32 = 10_000;
+pub const TASKS: u32 = 10_000;
 /// Single runs differ by a tenth.
 const ROUNDS: usize = 5;
 
 /// Runs the bare loop and new grids in turn, since the machine's speed may change meanwhile.
 pub fn measure() -> anyhow::Result<Vec<Figure>> {
     let folder = tempfile::tempdir()?;
-    let program = folder.path().join("spawn");
-    super::compile(&program, include_str!("spawn.c"), "-pthread")?;
-
-    let options = || Options { workers: 2, cpus: 1, ..Options::default() };
+    let program = compile_loop(folder.path())?;
     let (mut loops, mut plain, mut sandboxed) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
         loops.push(bare(&program)?);
@@ -34,8 +35,20 @@ pub fn measure() -> anyhow::Result<Vec<Figure>> {
     Ok(vec![RATIO.against(&plain, median(loops)), SANDBOXED.against(&sandboxed, median(plain))])
 }
 
+/// A grid that runs two tasks at a time, as the bare loop does.
+pub fn options() -> Options {
+    Options { workers: 2, cpus: 1, ..Options::default() }
+}
+
+/// Compiles the bare loop into a directory.
+pub fn compile_loop(folder: &Path) -> anyhow::Result<PathBuf> {
+    let program = folder.join("spawn");
+    super::compile(&program, include_str!("spawn.c"), "-pthread")?;
+    Ok(program)
+}
+
 /// The rate of the bare loop, in processes per second.
-fn bare(program: &Path) -> anyhow::Result<f64> {
+pub fn bare(program: &Path) -> anyhow::Result<f64> {
     let output = Command::new(program).arg(TASKS.to_string()).output().context("can't run the bare loop")?;
     ensure!(output.status.success(), "the bare loop failed");
     let seconds: f64 = String::from_utf8_lossy(&output.stdout).trim().parse().context("it prints no seconds")?;
@@ -43,7 +56,7 @@ fn bare(program: &Path) -> anyhow::Result<f64> {
 }
 
 /// Tasks a second, from the start of `submit` to the end of `wait`.
-fn rate(grid: &Grid) -> f64 {
+pub fn rate(grid: &Grid) -> f64 {
     let array = format!("0-{}", TASKS - 1);
     let start = Instant::now();
     grid.millgrid(["submit", "--wait", "--array", &array, "--", "/bin/true"]).ok();

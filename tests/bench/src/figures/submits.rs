@@ -58,7 +58,8 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     Ok(vec![ONE.against(&times, 2.0 * sync_ms + 0.5), MANY.measured(&rates), STREAM.measured(&streamed)])
 }
 
-async fn submit(mut client: Jobs, name: String) -> anyhow::Result<(u64, String)> {
+/// Submits a job of this name, which is also its request id.
+pub async fn submit(mut client: Jobs, name: String) -> anyhow::Result<(u64, String)> {
     let request = SubmitJobRequest { request_id: name.clone(), spec: Some(clients::job(name.clone()).into()) };
     let job = client.submit_job(request).await.context("a submit was refused")?.into_inner();
     Ok((job.id, name))

@@ -18,8 +18,13 @@ pub type Jobs = JobServiceClient<Connection>;
 
 /// Connects `count` clients, spread over the coordinators.
 pub async fn connect(grid: &Loaded, count: usize) -> anyhow::Result<Vec<Jobs>> {
-    let mut clients = Vec::with_capacity(count);
-    for number in 0..count {
+    connect_to(grid, 0..count).await
+}
+
+/// Connects a client to the coordinator of each number.
+pub async fn connect_to(grid: &Loaded, numbers: impl Iterator<Item = usize>) -> anyhow::Result<Vec<Jobs>> {
+    let mut clients = Vec::new();
+    for number in numbers {
         let (connection, origin) = grid.connection(number).await?;
         clients.push(JobServiceClient::with_origin(connection, origin));
     }
@@ -54,26 +59,11 @@ pub async fn rates<T, F, A>(
 ) -> anyhow::Result<(Vec<f64>, Vec<T>)>
 where
     T: Send + 'static,
-    F: Fn(Jobs, u64) -> A + Send + Sync + Clone + 'static,
+    F: Fn(Jobs, u64) -> A + Send + Clone + 'static,
     A: Future<Output = Result<T, tonic::Status>> + Send,
 {
-    let (answered, over) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
-    let numbers = Arc::new(AtomicU64::new(0));
-    let mut loops = JoinSet::new();
-    for client in clients {
-        let (client, call) = (client.clone(), call.clone());
-        let (answered, over, numbers) = (Arc::clone(&answered), Arc::clone(&over), Arc::clone(&numbers));
-        loops.spawn(async move {
-            let mut results = Vec::new();
-            while !over.load(Ordering::Relaxed) {
-                let number = numbers.fetch_add(1, Ordering::Relaxed);
-                results.push(call(client.clone(), number).await?);
-                answered.fetch_add(1, Ordering::Relaxed);
-            }
-            Ok::<_, tonic::Status>(results)
-        });
-    }
-    sleep(span / 2).await;
+    let callers = Callers::start(clients, call);
+    callers.rate(span / 2).await;
     let mut rates = Vec::new();
     let (leader, _) = grid.leader()?;
     let rounds = || {
@@ -81,13 +71,11 @@ where
         Ok::<_, anyhow::Error>((of("millgrid_read_rounds_total")?, of("millgrid_entries_proposed_total")?))
     };
     let rounds_before = rounds()?;
-    let (meter, begun) = (grid.meter()?, answered.load(Ordering::Relaxed));
+    let (meter, begun) = (grid.meter()?, callers.answered());
     for _ in 0..windows {
-        let (start, before) = (Instant::now(), answered.load(Ordering::Relaxed));
-        sleep(span).await;
-        rates.push((answered.load(Ordering::Relaxed) - before) as f64 / start.elapsed().as_secs_f64());
+        rates.push(callers.rate(span).await);
     }
-    let calls = (answered.load(Ordering::Relaxed) - begun) as f64;
+    let calls = (callers.answered() - begun) as f64;
     let rounds = rounds()?;
     eprintln!(
         "  {calls} calls in {} rounds of reading and {} entries; {}",
@@ -95,10 +83,60 @@ where
         rounds.1 - rounds_before.1,
         meter.each(calls)?
     );
-    over.store(true, Ordering::Relaxed);
-    let mut results = Vec::new();
-    while let Some(ended) = loops.join_next().await {
-        results.extend(ended?.context("a call was refused")?);
+    Ok((rates, callers.stop().await?))
+}
+
+/// Clients that each make one call after the other, until they are stopped.
+pub struct Callers<T> {
+    answered: Arc<AtomicU64>,
+    over: Arc<AtomicBool>,
+    loops: JoinSet<Result<Vec<T>, tonic::Status>>,
+}
+
+impl<T: Send + 'static> Callers<T> {
+    /// Starts the clients. `call` gets a client and a number that no other call has.
+    pub fn start<C, F, A>(clients: &[C], call: F) -> Self
+    where
+        C: Clone + Send + 'static,
+        F: Fn(C, u64) -> A + Send + Clone + 'static,
+        A: Future<Output = Result<T, tonic::Status>> + Send,
+    {
+        let mut callers = Self { answered: Arc::default(), over: Arc::default(), loops: JoinSet::new() };
+        let numbers = Arc::new(AtomicU64::new(0));
+        for client in clients {
+            let (client, call, numbers) = (client.clone(), call.clone(), Arc::clone(&numbers));
+            let (answered, over) = (Arc::clone(&callers.answered), Arc::clone(&callers.over));
+            callers.loops.spawn(async move {
+                let mut results = Vec::new();
+                while !over.load(Ordering::Relaxed) {
+                    let number = numbers.fetch_add(1, Ordering::Relaxed);
+                    results.push(call(client.clone(), number).await?);
+                    answered.fetch_add(1, Ordering::Relaxed);
+                }
+                Ok(results)
+            });
+        }
+        callers
     }
-    Ok((rates, results))
+
+    fn answered(&self) -> u64 {
+        self.answered.load(Ordering::Relaxed)
+    }
+
+    /// The answered calls a second during the next `span`.
+    pub async fn rate(&self, span: Duration) -> f64 {
+        let (start, before) = (Instant::now(), self.answered());
+        sleep(span).await;
+        (self.answered() - before) as f64 / start.elapsed().as_secs_f64()
+    }
+
+    /// Waits for the open calls, and returns the results of all.
+    pub async fn stop(mut self) -> anyhow::Result<Vec<T>> {
+        self.over.store(true, Ordering::Relaxed);
+        let mut results = Vec::new();
+        while let Some(ended) = self.loops.join_next().await {
+            results.extend(ended?.context("a call was refused")?);
+        }
+        Ok(results)
+    }
 }

@@ -26,6 +26,8 @@ pub struct Fleet {
 #[derive(Debug, Clone, Copy)]
 pub struct Snapshot {
     pub attached: u64,
+    pub connections: u64,
+    pub streams: u64,
     pub granted: u64,
     pub accepted: u64,
     pub fenced: u64,
@@ -137,6 +139,8 @@ impl Fleet {
         let of = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
         Snapshot {
             attached: of(&self.tally.attached),
+            connections: of(&self.tally.connections),
+            streams: of(&self.tally.streams),
             granted: of(&self.tally.granted),
             accepted: of(&self.tally.accepted),
             fenced: of(&self.tally.fenced),

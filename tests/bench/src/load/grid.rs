@@ -73,6 +73,11 @@ impl Loaded {
     /// A bare HTTP/2 connection to the coordinator of this number, and its URL.
     pub async fn connection(&self, number: usize) -> anyhow::Result<(Connection, http::Uri)> {
         let url = &self.endpoints[number % self.endpoints.len()];
+        self.connection_to(url).await
+    }
+
+    /// The same for any server that accepts the grid's certificates.
+    pub async fn connection_to(&self, url: &str) -> anyhow::Result<(Connection, http::Uri)> {
         let address = url.trim_start_matches("https://");
         Ok((Connection::open(address, Arc::clone(&self.tls)).await?, url.parse()?))
     }

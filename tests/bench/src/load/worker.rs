@@ -27,7 +27,7 @@ use tonic::{
 
 /// A stream that is silent this long is given up, as a real agent does.
 const UNANSWERED: Duration = Duration::from_secs(7);
-/// The first and the longest pause before reconnecting; the pause doubles.
+/// The first try to reconnect follows at once, as an agent's does. Then the pause doubles between these bounds.
 const RECONNECT: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 /// Items of one report, as an agent has it.
 const REPORT_ITEMS: usize = 1_000;
@@ -37,6 +37,9 @@ const REPORT_ITEMS: usize = 1_000;
 pub struct Tally {
     /// Sessions that are attached to a stream now.
     pub attached: AtomicU64,
+    /// Connections and streams that were opened.
+    pub connections: AtomicU64,
+    pub streams: AtomicU64,
     /// Tasks granted.
     pub granted: AtomicU64,
     /// Ends that were acknowledged and accepted.
@@ -114,7 +117,7 @@ impl Worker {
 
     /// Goes on until it is dropped, through any change of leader.
     pub async fn run(mut self) -> anyhow::Result<()> {
-        let mut pause = RECONNECT.0;
+        let mut pause = Duration::ZERO;
         let mut kept: Option<Channel> = None;
         loop {
             let channel = match kept.take() {
@@ -133,13 +136,13 @@ impl Worker {
                     }
                 }
                 if self.renewed > before {
-                    pause = RECONNECT.0;
+                    pause = Duration::ZERO;
                 }
             } else {
                 self.endpoint += 1;
             }
             sleep(pause).await;
-            pause = (pause * 2).min(RECONNECT.1);
+            pause = (pause * 2).clamp(RECONNECT.0, RECONNECT.1);
         }
     }
 
@@ -149,10 +152,13 @@ impl Worker {
             .connect_timeout(Duration::from_secs(5))
             .tcp_nodelay(true)
             .tls_config(self.settings.tls.clone())?;
-        endpoint.connect().await.context("no connection")
+        let channel = endpoint.connect().await.context("no connection")?;
+        self.settings.tally.connections.fetch_add(1, Ordering::Relaxed);
+        Ok(channel)
     }
 
     async fn carry(&mut self, channel: &Channel) -> End {
+        self.settings.tally.streams.fetch_add(1, Ordering::Relaxed);
         let (up, messages) = mpsc::unbounded_channel();
         let mut client = WorkerSessionServiceClient::new(channel.clone()).max_decoding_message_size(64 << 20);
         // A send fails only if the stream is gone, which the stream reports itself.
@@ -215,6 +221,10 @@ impl Worker {
                         Some(coordinator_message::Message::Opened(opened)) => {
                             *attached = true;
                             self.settings.tally.attached.fetch_add(1, Ordering::Relaxed);
+                            // An agent renews as soon as it has resumed its session.
+                            if self.session != 0 {
+                                renewals.reset_immediately();
+                            }
                             self.opened(&opened, up);
                         }
                         Some(coordinator_message::Message::Instructions(instructions)) => self.obey(instructions, up),

@@ -1,0 +1,16 @@
+//! A short run, which keeps `cargo xtask prove` working.
+
+use std::process::Command;
+
+#[test]
+fn a_few_faults_lose_and_double_nothing() {
+    if !rustix::process::geteuid().is_root() {
+        return e2e::skip("root", "no other can make network namespaces");
+    }
+    let evidence = concat!(env!("CARGO_TARGET_TMPDIR"), "/proof");
+    let mut proof = Command::new(env!("CARGO_BIN_EXE_proof"));
+    let output = proof.args(["--seconds", "10", "--seed", "1", "--evidence", evidence]).output().expect("it is built");
+    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    assert!(output.status.success(), "{stdout}{stderr}");
+    assert!(stdout.ends_with("0 lost, 0 doubled, 0 failed\n") && !stdout.contains("faults: 0"), "{stdout}");
+}

@@ -1,0 +1,71 @@
+//! `cargo xtask bench`: builds the programs, installs their peers, and starts the measurement.
+
+use std::{
+    path::PathBuf,
+    process::{Command, ExitCode},
+};
+
+use anyhow::ensure;
+
+use crate::{
+    process::{self, Interrupt},
+    python::Environment,
+    tools,
+    workspace::{BINARIES, Workspace},
+};
+
+/// The Python peers, and the libraries that the measured functions use. Pandas imports pyarrow where it is installed.
+const PYTHON_PACKAGES: [&str; 7] = ["ray", "dask", "distributed", "numpy", "pandas", "pyarrow", "scikit-learn"];
+
+/// The programs that `peers` needs, each with its Debian package.
+const PEERS: [(&str, &str); 7] = [
+    ("ip", "iproute2"),
+    ("etcd", "etcd-server"),
+    ("etcdctl", "etcd-client"),
+    ("parallel", "parallel"),
+    ("slurmctld", "slurmctld"),
+    ("slurmd", "slurmd"),
+    ("sbatch", "slurm-client"),
+];
+
+/// What to measure.
+#[derive(clap::Args)]
+pub struct Options {
+    /// One figure's name, or a group; the default group if left out. `peers`: beside GNU parallel, Slurm, etcd, Ray and
+    /// Dask. `scaling`: a million jobs beside a tenth. `pools`: beside AWS's target tracking. `python`: function calls
+    /// in detail. `staging`: beside s5cmd. `dashboard`: its pages on a large grid
+    name: Option<String>,
+    /// `json` for one document
+    #[arg(short, long, value_parser = ["table", "json"], default_value = "table")]
+    output: String,
+    /// Draw the figures of `peers` into this SVG file
+    #[arg(long, value_name = "FILE")]
+    chart: Option<PathBuf>,
+}
+
+/// Replaces this process by the measuring one.
+pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> anyhow::Result<ExitCode> {
+    let name = options.name.as_deref().unwrap_or_default();
+    ensure!(options.chart.is_none() || name.starts_with("peers"), "only `bench peers` draws a chart");
+    if name == "pools" {
+        ensure!(options.output == "table", "`bench pools` prints a table alone");
+        let mut compare = workspace.built("pool-sim", interrupt)?;
+        compare.arg("compare").arg(workspace.root.join("tests/bench/traces"));
+        return process::replace(compare);
+    }
+    let python = || Environment::with_package(workspace, "python-bench", &PYTHON_PACKAGES, interrupt);
+    workspace.build(BINARIES.into_iter().chain(["bench"]), interrupt)?;
+    let mut bench = Command::new(workspace.program("bench"));
+    if name.starts_with("python") {
+        bench = python()?.command([]);
+        bench.arg(workspace.root.join("python/bench/figures.py"));
+    } else if name.starts_with("peers") {
+        tools::apt(&PEERS, interrupt)?;
+        bench.env("BENCH_PYTHON", python()?.python);
+        bench.args(options.chart.iter().flat_map(|file| ["--chart".as_ref(), file.as_os_str()]));
+    }
+    bench.args(&options.name).args(["-o", &options.output]).env("MILLGRID_PROGRAM", workspace.program("millgrid"));
+    // Cargo's library path would slow down every process that is started, including those of the baselines.
+    bench.env_remove("PYTHONPATH").env_remove("LD_LIBRARY_PATH");
+    process::replace(bench)
+}

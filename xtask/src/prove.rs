@@ -1,0 +1,69 @@
+//! `cargo xtask prove`: the counts of `docs/guarantees.md`, from a long simulation and from real processes under faults.
+
+use std::{
+    process::{Command, ExitCode},
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use anyhow::ensure;
+
+use crate::{
+    process::{self, Interrupt},
+    python::Environment,
+    test::simulation::PLANTED_MINUTES,
+    tools,
+    workspace::{BINARIES, Workspace},
+};
+
+/// The lengths of the two parts.
+#[derive(clap::Args)]
+pub struct Options {
+    /// Hours to simulate, followed by the search for every planted bug; 0 skips both
+    #[arg(long, value_name = "N", default_value_t = 12, value_parser = clap::value_parser!(u64).range(..=100_000))]
+    simulated_hours: u64,
+    /// Minutes of real processes under faults, which need root; 0 skips them
+    #[arg(long, value_name = "N", default_value_t = 60, value_parser = clap::value_parser!(u64).range(..=1_200))]
+    minutes: u64,
+    /// The seed of the faults of real processes [default: the time]
+    #[arg(long)]
+    seed: Option<u64>,
+}
+
+/// Runs both parts, and fails at the first broken guarantee.
+pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> anyhow::Result<ExitCode> {
+    let is_root = rustix::process::geteuid().is_root();
+    ensure!(is_root || options.minutes == 0, "partitions need root; `--minutes 0` runs only the simulation");
+    workspace.build(BINARIES.into_iter().chain(["simulation", "proof"]), interrupt)?;
+    if options.simulated_hours > 0 {
+        simulate(workspace, interrupt, options.simulated_hours)?;
+    }
+    if options.minutes == 0 {
+        return Ok(ExitCode::SUCCESS);
+    }
+    println!("== real processes");
+    tools::apt(&[("ip", "iproute2"), ("flock", "util-linux")], interrupt)?;
+    let python = Environment::with_package(workspace, "python-proof", &[], interrupt)?.python;
+    let seed = options.seed.unwrap_or(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs());
+    let mut proof = Command::new(workspace.program("proof"));
+    proof.args([format!("--seconds={}", options.minutes * 60), format!("--seed={seed}")]);
+    proof.arg("--python").arg(python).arg("--evidence").arg(workspace.target.join("xtask/proof"));
+    process::replace(proof)
+}
+
+fn simulate(workspace: &Workspace, interrupt: &Interrupt, hours: u64) -> anyhow::Result<()> {
+    let simulation = |arguments: &[&str]| {
+        let mut command = Command::new(workspace.program("simulation"));
+        process::capture(command.args(arguments), interrupt)
+    };
+    println!("== simulation");
+    let run = simulation(&["--minutes", &(hours * 60).to_string()])?;
+    print!("{}", run.stdout);
+    ensure!(run.code == Some(0), "the simulation failed\n{}", run.stderr);
+    let plants = simulation(&["--plant", "list"])?.stdout;
+    for plant in plants.lines() {
+        let search = simulation(&["--plant", plant, "--minutes", PLANTED_MINUTES])?;
+        ensure!(search.code == Some(1), "the planted bug `{plant}` was not found\n{}", search.stderr);
+    }
+    println!("all {} planted bugs found", plants.lines().count());
+    Ok(())
+}
