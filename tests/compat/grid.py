@@ -70,6 +70,21 @@ cluster backup now
 cluster backup ls
 cancel 3
 retry 2 --failed
+pool set cpu --max 2
+submit --nodes 2 --cpus 0.1 --at +1h -- true
+show 4 --tasks
+explain 4
+queue create night --preemptible --tier=-1 --max-gpus 1
+queue show night
+schedule set --plan yearly --cron @yearly -- true
+schedule set yearly --cron @yearly --hold -- true
+schedule run yearly
+schedule show yearly
+schedule ls
+schedule backfill yearly --from 2024-01-01 --to 2024-06-01
+schedule pause yearly
+schedule resume yearly
+schedule rm yearly
 """
 FAILING = {"wait 2", "show 999"}
 #: Objects whose keys are data, not field names.

@@ -19,7 +19,7 @@ FILE = ".config/millgrid/config.toml"
 #: For each program, the arguments that make it read the file, and the headers of the file's tables.
 CONFIGURATIONS = {
     "millgrid": (["context", "ls"], ["", "[context.name]"]),
-    "millgrid-coordinator": (["--config", FILE], ["", "[[pool]]", "[[aws_role]]"]),
+    "millgrid-coordinator": (["--config", FILE], ["", "[[pool]]", "[[aws_role]]", "[[oidc_provider]]"]),
     "millgrid-worker": (["--config", FILE], [""]),
     "millgrid-machine": (["prepare", "--root", ".", "--user-data", FILE], ["", "[volume]", "[scratch]", "[[efs]]"]),
 }

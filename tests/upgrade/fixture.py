@@ -1,7 +1,8 @@
 """Writes a stored fixture: a coordinator's data directory as a release leaves it, and what it must contain.
 
 Usage: fixture.py PROGRAMS FILE. `cargo xtask upgrade-test COMMIT --fixture` runs it with the programs of that release.
-The archive holds `data/` and `expected.json`, which `tests/e2e/tests/grid/releases.rs` reads.
+The archive holds `data/`, `expected.json` and, from rules version 8 on, the `archives/` of the grid's prefix on S3.
+`tests/e2e/tests/grid/releases.rs` reads it.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
+from fixture_features import Features
 from grid import Grid, expect, until
 
 WORKER = "former-worker"
@@ -44,6 +46,10 @@ def fill(grid: Grid) -> dict[str, Any]:
     for job in twins:
         expect(f"job {job}", grid.wait_for(job)["state"], "succeeded")
     outputs = [grid.output(job) for job in twins]
+    # The history, the snapshot and the log each have a format of their own.
+    features = Features(grid) if "schedule" in grid.run("--help").split() else None
+    if features:
+        features.add_finished("history")
     archived = [
         grid.submit("--name", "outputs-{job}", "--out", "*.txt=s3://dev/out/", "--", "touch", "result.txt"),
         grid.submit("--label", "team=a", "--array", "0-3", "--", "sh", "-c", "exit {index}"),
@@ -60,6 +66,9 @@ def fill(grid: Grid) -> dict[str, Any]:
     grid.run("cancel", str(cancelled))
     retried = grid.submit(*KINDS[0])
     grid.wait_for(retried)
+    if features:
+        features.add_finished("snapshot")
+        features.add_held("snapshot")
 
     # The snapshot gets some of the unfinished jobs, and the log behind it the others.
     grid.run("worker", "drain", WORKER)
@@ -68,21 +77,35 @@ def fill(grid: Grid) -> dict[str, Any]:
     before = set(snapshots.iterdir())
     while not {file for file in snapshots.iterdir() if not file.suffix} - before:
         grid.run("license", "set", "solver", "--total", "2")
+    if features:
+        grid.configure("c1", snapshot_commands=1_000_000)
+        features.add_finished("log")
+        features.add_held("log")
     held = grid.submit("--hold", *KINDS[0])
     dependent = grid.submit("--after", str(held), *KINDS[1])
 
     finished = [*archived[:2], cancelled]
     commands = [*LISTINGS, *(["show", str(job), "--tasks"] for job in finished), ["job", "outputs", str(archived[0])]]
+    commands += features.commands if features else []
     runs = [*zip(queued, outputs, strict=True), (held, outputs[0]), (dependent, outputs[1]), (retried, outputs[0])]
     return {
         "rules_version": grid.json("cluster", "history")["rules_version"],
         "jobs": dependent,
-        "answers": [{"command": command, "answer": grid.json(*command)} for command in commands],
+        "answers": [{"command": command, "answer": lasting(grid.json(*command))} for command in commands],
         "held": held,
         "retried": retried,
         "archived": {"job": archived[-1], "output": printed},
         "runs": [{"job": job, "output": output} for job, output in runs],
+        "multi_node": features.held if features else [],
+        "schedules": features.schedules if features else [],
     }
+
+
+def lasting(answer: Any) -> Any:
+    """An answer without a queue's usage, which decays, and a pool's decisions, which only the leader remembers."""
+    if not isinstance(answer, dict):
+        return answer
+    return {key: value for key, value in answer.items() if key not in ("usage", "decisions")}
 
 
 def anonymous(member: tarfile.TarInfo) -> tarfile.TarInfo:
@@ -108,6 +131,8 @@ def main(programs: Path, target: Path) -> None:
     with tarfile.open(target, "w:gz") as archive:
         archive.add(root / "c1", "data", filter=anonymous)
         archive.add(root / "expected.json", "expected.json", filter=anonymous)
+        if (archives := root / "s3/dev/.millgrid/archives").exists():
+            archive.add(archives, "archives", filter=anonymous)
     shutil.rmtree(root)
 
 

@@ -70,11 +70,13 @@ class Grid:
         #: Whether the grid begins with the release of rules 2, which has no backups, sandbox or health listener.
         self.is_first_release = b"backup" not in subprocess.check_output([programs / "millgrid", "cluster", "--help"])
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
+        self._keys: dict[str, dict[str, object]] = {}
         ports = iter(list(free_ports(1 + 4 * len(coordinators))))
         self._s3 = f"127.0.0.1:{next(ports)}"
         self._ports = {name: [next(ports) for _ in range(4)] for name in coordinators}
         self._endpoints = [f"https://127.0.0.1:{own[0]}" for own in self._ports.values()]
-        self._variables = {
+        #: The environment of the grid's processes.
+        self.variables = {
             # Tasks find this interpreter first, which has the dependencies of Python calls.
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
             "HOME": str(root / "home"),
@@ -85,7 +87,7 @@ class Grid:
             "AWS_EC2_METADATA_DISABLED": "true",
         }
         #: The environment of a client.
-        self.environment = self._variables | {
+        self.environment = self.variables | {
             "MILLGRID_ENDPOINT": ",".join(self._endpoints),
             "MILLGRID_CA": str(root / "ca/ca.pem"),
             "MILLGRID_CERT": str(root / "ca/ada.pem"),
@@ -102,34 +104,43 @@ class Grid:
         self.shared.chmod(0o777)
         authority = str(self.root / "ca")
         self.run("cluster", "init-ca", "--out", authority)
-        for role, names in (("coordinator", self.coordinators), ("worker", self.workers), ("client", ["ada"])):
-            for name in names:
-                self.run("cluster", "issue-cert", "--ca", authority, "--role", role, "--name", name)
+        self.run("cluster", "issue-cert", "--ca", authority, "--role", "client", "--name", "ada")
         self._spawn("s3", [self.programs / "millgrid", "dev", "s3-server", "--listen", self._s3, "--root", "s3"])
         for name, (grpc, peer, http, _) in self._ports.items():
             self.configure(name, data_dir=name, grid_prefix="s3://dev/.millgrid/", history_pause="1s")
             self.configure(name, listen=f"127.0.0.1:{grpc}", address=f"https://127.0.0.1:{grpc}")
             self.configure(name, peer_listen=f"127.0.0.1:{peer}", peer_address=f"127.0.0.1:{peer}")
             self.configure(name, http_listen=f"127.0.0.1:{http}", snapshot_commands=40)
-        for name in self.workers:
-            self.configure(name, endpoints=self._endpoints, state_dir=str(self.root / name), cpus=4, memory="1G")
-            self.configure(name, **{"labels.host": name})
-        for name in [*self.coordinators, *self.workers]:
-            self.configure(name, name=name, ca="ca/ca.pem", cert=f"ca/{name}.pem", key=f"ca/{name}.key")
-            self.configure(name, s3_endpoint=f"http://{self._s3}")
-        for name in self.coordinators:
+            self._identify(name, "coordinator")
             self.start(name, self.programs)
         flags = ["--single"] if len(self.coordinators) == 1 and not self.is_first_release else []
         until("the cluster is bootstrapped", lambda: [self.run("cluster", "bootstrap", *flags)])
         until("there is a leader", self.leader)
         for name in self.workers:
-            self.start(name, self.programs)
-        until("the workers have joined", lambda: len(self.json("worker", "ls")) == len(self.workers))
+            self._start_new_worker(name, {"host": name})
+
+    def add_worker(self, name: str, labels: dict[str, str]) -> None:
+        """Adds a worker to the running grid."""
+        self.workers = [*self.workers, name]
+        self._start_new_worker(name, labels)
+
+    def _start_new_worker(self, name: str, labels: dict[str, str]) -> None:
+        self.configure(name, endpoints=self._endpoints, state_dir=str(self.root / name), cpus=4, memory="1G")
+        self.configure(name, **{f"labels.{key}": value for key, value in labels.items()})
+        self._identify(name, "worker")
+        self.start(name, self.programs)
+        until(f"{name} has joined", lambda: self.run("worker", "show", name))
+
+    def _identify(self, name: str, role: str) -> None:
+        self.run("cluster", "issue-cert", "--ca", str(self.root / "ca"), "--role", role, "--name", name)
+        self.configure(name, name=name, ca="ca/ca.pem", cert=f"ca/{name}.pem", key=f"ca/{name}.key")
+        self.configure(name, s3_endpoint=f"http://{self._s3}")
 
     def configure(self, process: str, /, **keys: object) -> None:
-        """Adds keys to the configuration file of a process."""
-        with (self.root / f"{process}.toml").open("a") as file:
-            file.writelines(f"{key} = {json.dumps(value)}\n" for key, value in keys.items())
+        """Sets keys in the configuration file of a process."""
+        known = self._keys[process] = self._keys.get(process, {}) | keys
+        lines = (f"{key} = {json.dumps(value)}\n" for key, value in known.items())
+        (self.root / f"{process}.toml").write_text("".join(lines))
 
     def start(self, name: str, programs: Path) -> None:
         """Starts a coordinator or a worker from a directory of programs."""
@@ -148,7 +159,7 @@ class Grid:
     def _spawn(self, name: str, command: Sequence[str | Path]) -> None:
         with (self.root / f"logs/{name}.log").open("ab") as log:
             self._processes[name] = subprocess.Popen(
-                command, cwd=self.root, env=self._variables, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+                command, cwd=self.root, env=self.variables, stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
 
     def stop(self, name: str) -> None:

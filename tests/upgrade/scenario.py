@@ -204,8 +204,10 @@ class Upgrade:
         return all(member["digest"] for member in members)
 
     def wait_for_new_agent(self, worker: str) -> None:
-        """Waits until a worker reports its commit, which the old releases don't."""
-        until(f"{worker} has connected", lambda: self.grid.json("worker", "show", worker, programs=self.new)["commit"])
+        """Waits until a worker reports the new release's commit."""
+        commit = self.grid.json("version", programs=self.new)["commit"]
+        show = ["worker", "show", worker]
+        until(f"{worker} has connected", lambda: self.grid.json(*show, programs=self.new)["commit"] == commit)
 
     def keepers_are_new(self) -> bool:
         """Whether each worker's keeper runs the new program. An upgrade in place leaves the guardian as it is."""

@@ -18,8 +18,8 @@ if sys.version_info >= (3, 11):
 else:
     import tomli as tomllib
 
-#: A release whose deployments these modules must take over.
-RELEASED = "1d01e218"
+#: The releases whose deployments these modules must take over.
+RELEASED = ["1d01e218", "6f1baf8a"]
 POOLS = {
     "cpu": {
         "instance_types": ["m7i.xlarge", "m6i.xlarge"],
@@ -147,12 +147,13 @@ def test_a_release_for_another_architecture_is_refused(terraform, aws, tmp_path)
 
 
 @pytest.mark.soak
-def test_a_deployment_of_the_last_release_loses_nothing(terraform, aws, tmp_path):
+@pytest.mark.parametrize("commit", RELEASED)
+def test_a_deployment_of_a_release_loses_nothing(terraform, aws, tmp_path, commit):
     archive = subprocess.run(
-        ["git", "-C", REPOSITORY, "archive", f"{RELEASED}:terraform"], capture_output=True, check=False
+        ["git", "-C", REPOSITORY, "archive", f"{commit}:terraform"], capture_output=True, check=False
     )
     if archive.returncode != 0:
-        pytest.skip(f"the clone lacks the commit {RELEASED}")
+        pytest.skip(f"the clone lacks the commit {commit}")
     subprocess.run(["tar", "--extract", "--directory", tmp_path], input=archive.stdout, check=True)
     root, released = (
         Root(terraform, "examples/production", tmp_path, {"emails": []}),

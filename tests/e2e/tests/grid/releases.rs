@@ -8,7 +8,7 @@ use std::{
     process::Command,
 };
 
-use e2e::{Cluster, CommandLine, Grid, Hosting, bare, text, until, whole};
+use e2e::{Cluster, CommandLine, Grid, Hosting, Test, bare, text, until, whole};
 use serde_json::Value;
 
 use crate::SOON;
@@ -41,18 +41,42 @@ fn the_data_of_rules_7_opens_and_its_jobs_keep_their_meaning() {
     check_fixture("1d01e218");
 }
 
-fn check_fixture(commit: &str) {
+#[test]
+fn the_data_of_rules_8_opens_with_its_multi_node_jobs_evictions_schedules_archives_and_pools() {
+    let (mut cluster, _s3, expected) = check_fixture("6f1baf8a");
+    cluster.prepare_worker("worker-2");
+    cluster.start_one("worker-2");
+    let (held, schedules) = (list(&expected["multi_node"]), list(&expected["schedules"]));
+    assert_eq!((held.len(), schedules.len()), (2, 3));
+    for run in held {
+        cluster.millgrid(["job", "release", &run["job"].to_string()]).ok();
+        assert_eq!(output(&cluster, whole(run, "job")), words(&run["output"]));
+    }
+    for schedule in schedules {
+        let job = cluster.millgrid(["schedule", "run", text(schedule, "name")]).ok().id();
+        assert_eq!(output(&cluster, job), words(&schedule["output"]));
+    }
+}
+
+/// Checks what all fixtures have. Returns the running cluster, the grid that provides its S3, and `expected.json`.
+fn check_fixture(commit: &str) -> (Cluster, Test, Value) {
     let mut cluster = Cluster::prepare(Hosting::Loopback);
     let expected = unpack(commit, &cluster);
     // The logs of finished tasks are on S3.
     let s3 = Grid::shared();
     cluster.set("c1", "MILLGRID_COORDINATOR_GRID_PREFIX", format!("s3://dev/fixture-{commit}/"));
-    for (name, program) in [("c1", "COORDINATOR"), ("worker-1", "WORKER")] {
+    let (archives, prefix) = (cluster.folder().join("archives"), s3.object(&format!("fixture-{commit}")));
+    if archives.exists() {
+        fs::create_dir_all(&prefix).unwrap();
+        fs::rename(archives, prefix.join("archives")).unwrap();
+    }
+    for (name, program) in [("c1", "COORDINATOR"), ("worker-1", "WORKER"), ("worker-2", "WORKER")] {
         cluster.set(name, &format!("MILLGRID_{program}_S3_ENDPOINT"), s3.variable("AWS_ENDPOINT_URL_S3"));
         for variable in ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_REGION"] {
             cluster.set(name, variable, s3.variable(variable));
         }
     }
+    ["worker-1", "worker-2"].iter().for_each(|name| cluster.set(name, "MILLGRID_WORKER_MULTI_NODE", "true"));
     // Each command causes a snapshot, so that the restart below reads one that this release wrote.
     cluster.set("c1", "MILLGRID_COORDINATOR_SNAPSHOT_COMMANDS", "1");
     cluster.start_one("c1");
@@ -89,6 +113,7 @@ fn check_fixture(commit: &str) {
 
     let new = cluster.submit(&["--", "echo", "BEGIN {{print 1}}"]);
     assert_eq!(output(&cluster, new), ["BEGIN {{print 1}}"]);
+    (cluster, s3, expected)
 }
 
 /// Makes a fixture the data directory of `c1`, and returns what the release recorded about it.
