@@ -324,7 +324,11 @@ fn is_intact(spool: &fs::Metadata) -> bool {
 
 /// Truncates a spool; returns false if it has another link or a changed mode, or is open elsewhere.
 fn empty(spool: &Path) -> io::Result<bool> {
-    let file = fs::OpenOptions::new().write(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(spool)?;
+    let file = match fs::OpenOptions::new().write(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(spool) {
+        // Only root can open a spool that its task has made read-only.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Ok(false),
+        opened => opened?,
+    };
     let facts = file.metadata()?;
     if !is_intact(&facts) {
         return Ok(false);
@@ -410,7 +414,7 @@ mod tests {
     fn only_a_task_of_the_same_job_inherits_folders_and_only_unused_ones() {
         use std::os::unix::fs::PermissionsExt;
         if !rustix::process::geteuid().is_root() {
-            return eprintln!("skipped: only root gives files away");
+            return eprintln!("SKIPPED: only root gives files away");
         }
         let check = |next: &str, task: fn(&Path), is_inherited: bool| {
             let tasks = tempfile::tempdir().unwrap();
