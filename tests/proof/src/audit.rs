@@ -64,6 +64,9 @@ pub async fn run(site: &Site<'_>, grid: &client::Grid, submitted: &[Submitted]) 
             if !has_succeeded && (kind != AT_MOST_ONCE || task.cause() != Cause::WorkerLost) {
                 audit.failed.push(format!("{name} is {:?}: {:?} {}", task.state(), task.cause(), task.detail));
             }
+            if has_succeeded && starts == 0 {
+                audit.lost.push(format!("{name} succeeded, and the journal has no start of it"));
+            }
             let expected = has_succeeded.then(|| format!("{} {} {}\n", job.id, task.index, task.attempt));
             let output = site.s3.get(&jobs::output(job.id, task.index));
             if output != expected {

@@ -74,6 +74,7 @@ fn run(site: &Site, options: &Options) -> anyhow::Result<()> {
     println!("attempts of {} tasks, by cause of their end: {}", audit.tasks, counted(&audit.attempts));
     if let Some(jobs::Programs { right, gave_up, failed }) = calls {
         audit.failed.extend(failed);
+        audit.failed.extend((right == 0).then(|| "no Python program got its results".to_owned()));
         println!("Python programs: {right} with right results, {gave_up} gave up during an outage");
     }
     let history::Counts { jobs, acknowledged_writes, unanswered_writes, reads } = history.check(&options.evidence)?;
@@ -83,6 +84,8 @@ fn run(site: &Site, options: &Options) -> anyhow::Result<()> {
     println!("{} lost, {} doubled, {} failed", audit.lost.len(), audit.doubled.len(), audit.failed.len());
     let broken = [audit.lost, audit.doubled, audit.failed].concat();
     ensure!(broken.is_empty(), "{}", broken.join("\n"));
+    // The history ends with one read of each job.
+    ensure!(acknowledged_writes > 0 && reads > jobs && audit.tasks > 0, "too few answers to prove anything");
     Ok(())
 }
 

@@ -12,5 +12,6 @@ fn a_few_faults_lose_and_double_nothing() {
     let output = proof.args(["--seconds", "10", "--seed", "1", "--evidence", evidence]).output().expect("it is built");
     let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     assert!(output.status.success(), "{stdout}{stderr}");
-    assert!(stdout.ends_with("0 lost, 0 doubled, 0 failed\n") && !stdout.contains("faults: 0"), "{stdout}");
+    let faults = stdout.lines().find_map(|line| line.strip_prefix("faults: ")?.split(' ').next()?.parse::<u64>().ok());
+    assert!(stdout.ends_with("\n0 lost, 0 doubled, 0 failed\n") && faults > Some(0), "{stdout}");
 }

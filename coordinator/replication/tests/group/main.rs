@@ -17,6 +17,10 @@ use self::{
 
 const SECONDS: u64 = 30;
 
+/// The messages of the checks that planted bugs must break.
+const LOST_WRITE: &[&str] = &["committed entry ", "acknowledged value ", "lost what it acknowledged"];
+const FORGOTTEN_VOTE: &[&str] = &["has two leaders", "this disk is an old copy"];
+
 /// The seeds to run: twenty, or as many as `MILLGRID_TEST_SEEDS` says.
 fn seeds() -> std::ops::Range<u64> {
     0..std::env::var("MILLGRID_TEST_SEEDS").map_or(20, |count| count.parse().unwrap())
@@ -57,13 +61,13 @@ fn a_group_that_begins_anew_keeps_what_its_disk_had_though_the_lost_members_retu
 
 #[test]
 fn a_group_that_begins_anew_under_an_old_id_is_found() {
-    assert!((1_000..1_020).any(|seed| is_found(|| _ = anew::lost_members_return(seed, Plant::IdKept))));
+    assert!((1_000..1_020).any(|seed| is_found(&["former"], || _ = anew::lost_members_return(seed, Plant::IdKept))));
 }
 
 #[test]
 fn one_entry_after_a_replacement_the_leaders_disk_may_be_lost() {
     seeds().for_each(|seed| halves::lose_the_leader_after_the_change(seed, true));
-    assert!(is_found(|| halves::lose_the_leader_after_the_change(0, false)), "the entry is needed");
+    assert!(is_found(&["has no vote"], || halves::lose_the_leader_after_the_change(0, false)), "the entry is needed");
 }
 
 #[test]
@@ -73,39 +77,40 @@ fn the_same_seed_gives_the_same_history() {
 
 #[test]
 fn an_acknowledgement_before_the_sync_is_found() {
-    assert!(found(Plant::AckBeforeSync), "no seed finds it");
+    assert!(found(LOST_WRITE, Plant::AckBeforeSync), "no seed finds it");
 }
 
 #[test]
 fn a_start_without_sync_is_found() {
-    assert!(found(Plant::NoSyncAtStart), "no seed finds it");
+    assert!(found(FORGOTTEN_VOTE, Plant::NoSyncAtStart), "no seed finds it");
 }
 
 #[test]
 fn a_newcomer_that_counts_as_its_predecessor_is_found() {
     halves::part_before_the_change(Plant::None);
-    assert!(is_found(|| halves::part_before_the_change(Plant::LearnerCounts)));
+    assert!(is_found(LOST_WRITE, || halves::part_before_the_change(Plant::LearnerCounts)));
 }
 
 #[test]
 fn a_change_that_only_the_new_majority_confirms_is_found() {
     halves::part_amid_the_change(Plant::None);
-    assert!(is_found(|| halves::part_amid_the_change(Plant::JointForgotten)));
+    assert!(is_found(&["has two leaders"], || halves::part_amid_the_change(Plant::JointForgotten)));
 }
 
 #[test]
 fn a_removed_disk_that_counts_as_its_successor_is_found() {
     halves::part_after_the_change(Plant::None);
-    assert!(is_found(|| halves::part_after_the_change(Plant::GhostCounts)));
+    assert!(is_found(LOST_WRITE, || halves::part_after_the_change(Plant::GhostCounts)));
 }
 
-/// Whether some seed fails with this bug.
-fn found(plant: Plant) -> bool {
-    (0..400).any(|seed| is_found(|| _ = run(seed, plant)))
+/// Whether some seed fails as expected with this bug.
+fn found(expected: &[&str], plant: Plant) -> bool {
+    (0..400).any(|seed| is_found(expected, || _ = run(seed, plant)))
 }
 
-fn is_found(check: impl FnOnce()) -> bool {
-    catch_unwind(AssertUnwindSafe(check)).is_err()
+/// Whether `check` fails with one of the `expected` messages. Any other panic may be a fault of the test.
+fn is_found(expected: &[&str], check: impl FnOnce()) -> bool {
+    catch_unwind(AssertUnwindSafe(check)).is_err_and(|panic| expected.iter().any(|text| reason(&*panic).contains(text)))
 }
 
 fn reason(panic: &(dyn std::any::Any + Send)) -> String {

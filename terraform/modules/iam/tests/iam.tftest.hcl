@@ -62,7 +62,7 @@ run "each_coordinator_reads_its_own_secrets" {
 
   assert {
     condition = alltrue([
-      for slot, document in data.aws_iam_policy_document.coordinator : alltrue([
+      for slot, document in data.aws_iam_policy_document.coordinator : contains(document.statement[*].sid, "Secrets") && alltrue([
         for statement in document.statement : alltrue([for resource in statement.resources : endswith(resource, "parameter/lab/${slot}/*")]) if statement.sid == "Secrets"
       ])
     ])

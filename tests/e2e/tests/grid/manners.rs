@@ -83,6 +83,7 @@ fn every_verb_works_at_a_follower_and_through_a_failover_with_one_notice_at_most
     let grid = start();
     let help = grid.millgrid(["-h"]).ok().stdout;
     let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+    assert!(listed.clone().count() > 10, "{help}");
     for verb in listed.filter_map(|line| line[2..].split(' ').next().filter(|verb| !verb.is_empty())) {
         let mut known = USES.lines().filter_map(|line| line.split(' ').next()).chain(OTHERS.split(' '));
         assert!(known.any(|known| known == verb), "add a use of `{verb}`");

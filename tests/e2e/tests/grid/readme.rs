@@ -44,6 +44,7 @@ fn check(pages: &[&str]) {
     let mut examples = Vec::new();
     for page in pages {
         let text = fs::read_to_string(root().join(page)).unwrap();
+        assert!(!blocks(&text).is_empty(), "{page} has no examples");
         examples.extend(blocks(&text).into_iter().map(|block| (page, block)));
     }
     assert!(examples.len() >= 3, "{pages:?} have too few examples");

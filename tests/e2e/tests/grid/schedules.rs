@@ -61,7 +61,8 @@ fn a_slot_without_a_run_is_an_event() {
     until("events are sent", SOON, || !service.received().events.is_empty());
     grid.shell("millgrid schedule set stuck --cron '0 0 29 2 *' --overlap queue --hold -- true").ok();
     assert_eq!(grid.shell("millgrid schedule run stuck && millgrid schedule run stuck").ok().stdout, "2\n");
-    assert_ne!(grid.shell("millgrid schedule run stuck").code, 0, "only one run waits");
+    // Only one run waits.
+    grid.shell("millgrid schedule run stuck").exits(6).complains(&["can't start a run"]);
     grid.shell("millgrid schedule pause stuck").ok();
     let find = || service.received().events.iter().find(|event| event["schedule"] == "stuck").cloned();
     assert_eq!(text(&eventually("the dropped slot is sent", SOON, find), "reason"), "paused");

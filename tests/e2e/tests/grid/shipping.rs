@@ -146,15 +146,15 @@ fn a_plan_refuses_what_a_submit_would() {
     let flow = "[[job]]\nid = 'a'\narray = '1-2'\ncommand = ['true']\n\
                 [[job]]\narray = '1-3'\ncommand = ['true']\nafter = { a = 'element' }";
     fs::write(grid.file("unequal.toml"), flow).unwrap();
-    for options in [
-        "--queue none -- true",
-        "--license none -- true",
-        "--after 999999 -- true",
-        "--queue ship-full --array 1-2 -- true",
-        "-f unequal.toml",
+    for (options, cause) in [
+        ("--queue none -- true", "`none`"),
+        ("--license none -- true", "`none`"),
+        ("--after 999999 -- true", "999999"),
+        ("--queue ship-full --array 1-2 -- true", "`ship-full`"),
+        ("-f unequal.toml", "task by task"),
     ] {
         let [planned, submitted] = ["--plan", ""].map(|plan| grid.shell(&format!("millgrid submit {plan} {options}")));
-        assert!(submitted.code != 0, "{options}");
+        assert!(submitted.code != 0 && submitted.stderr.contains(cause), "{submitted:?}");
         assert_eq!((planned.code, planned.stderr), (submitted.code, submitted.stderr), "{options}");
     }
 }

@@ -89,7 +89,7 @@ fn hostile_text_in_any_field_is_inert_in_every_format() {
     assert!(page.contains("&lt;b&gt;") && !page.contains("<b>"), "{page}");
     for format in ["table", "json"] {
         let failed = grid.millgrid(["worker", "show", TEXT, "-o", format]);
-        assert_ne!(failed.code, 0);
+        assert!(failed.code != 0 && failed.stderr.contains("FORGED"), "{failed:?}");
         assert_no_forged_line("an error", &failed.stderr);
     }
     let copy = grid.shell("millgrid job export 1 > copy.toml && millgrid submit -f copy.toml -o id").ok().id();
