@@ -35,7 +35,8 @@ def site(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def hits(site):
-    assert shutil.which("node"), "the search runs under Node.js; install `node`"
+    if not shutil.which("node"):
+        pytest.skip("the search runs under Node.js; install `node`")
     return json.loads(subprocess.check_output(["node", Path(__file__).with_name("search.js"), site, *ANSWERS]))
 
 

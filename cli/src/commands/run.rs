@@ -22,7 +22,7 @@ use crate::{
     next_help_heading = "Job",
     override_usage = "millgrid run [OPTIONS] -- COMMAND...\n       millgrid run [OPTIONS] SCRIPT|- [ARGUMENTS]...",
     before_help = "Examples:
-  millgrid run -- make
+  millgrid run -- uname -a
   millgrid run --cpus 4 --mem 8G -- ./solve
   millgrid run -- sort < names.txt
   millgrid run --array 0-9 -- echo {index}"

@@ -178,7 +178,7 @@ fn wrong_user_data_is_no_reason_to_try_again() {
 fn a_coordinators_volume_comes_back_with_what_was_on_it() {
     let mut machine = Machine::new(COORDINATOR);
     if !machine.plug_in("vol-1") {
-        println!("skipped: loop devices need root, and a system that has them");
+        println!("SKIPPED: loop devices need root, and a system that has them");
         return;
     }
     let shared = machine.folder.path().join("shared");

@@ -47,7 +47,7 @@ const FILES: &str = r#"set -e
     mkdir -p inputs ~/.zfunc ~/.config/fish/completions ~/.local/share/bash-completion/completions
     for file in script.sh job.sh solve; do printf '#!/bin/sh\ntrue\n' > $file; chmod +x $file; done
     for file in urls.txt names.txt reads.fq inputs/a ca.pem ann.pem ann.key; do echo a > $file; done
-    echo 'all:' > Makefile; printf '[project]\nname = "a"\nversion = "1"\n' > pyproject.toml
+    printf '[project]\nname = "a"\nversion = "1"\n' > pyproject.toml
     printf 'lr,depth\n1,2\n' > params.csv; echo '{"lr": 1}' > params.jsonl
     printf 'vars = { lr = "1" }\n[[job]]\ncommand = ["echo", "{lr}"]\n' > job.toml
     printf 'submit_seconds,tasks,cpus,memory_mib,seconds\n0,2,1,100,60\n' > jobs.csv
@@ -71,6 +71,7 @@ fn every_line_of_the_phrase_books_and_of_the_overview_runs() {
     let overview = page("guide/command-line.md");
     let block = overview.lines().skip_while(|line| *line != "```sh").skip(1).take_while(|line| *line != "```");
     let mut examples: Vec<String> = block.map(str::to_owned).collect();
+    assert!(!examples.is_empty(), "the overview has no examples");
     let slurm = page("migrate/slurm.md");
     let others = ["migrate/nomad.md", "migrate/aws-batch.md", "migrate/hyperqueue.md"].map(page).concat();
     let books = others + slurm.split_once("## Command equivalents").unwrap().1;

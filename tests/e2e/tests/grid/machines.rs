@@ -3,6 +3,7 @@
 use std::{fs, process::Command};
 
 use e2e::{CommandLine, Grid, Machine, Options, eventually, text, until, whole};
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{EXPIRY, SOON};
 
@@ -29,10 +30,9 @@ fn a_second_machine_under_one_name_waits_until_the_first_is_dead_for_certain() {
     assert_eq!(text(&shown, "state"), "ready", "{shown}");
     assert_eq!(whole(&grid.task(id), "attempt"), 1);
 
-    let agent = whole(&grid.process("worker-1"), "pid").to_string();
-    let signal = |signal: &str| assert!(Command::new("kill").args([signal, &agent]).status().unwrap().success());
+    let agent = Pid::from_raw(whole(&grid.process("worker-1"), "pid") as i32).unwrap();
     // Only the agent is stopped: its keeper and the task go on.
-    signal("-STOP");
+    kill_process(agent, Signal::STOP).unwrap();
     grid.wait_for_lines("name", 2, EXPIRY);
     assert_eq!(grid.lines("name"), ["up", "up"]);
     assert!(second.log().contains("session opened"), "{}", second.log());
@@ -40,7 +40,7 @@ fn a_second_machine_under_one_name_waits_until_the_first_is_dead_for_certain() {
     assert!(second.log().matches("no session yet").count() <= 2, "{}", second.log());
 
     // The first machine comes back, and waits in its turn.
-    signal("-CONT");
+    kill_process(agent, Signal::CONT).unwrap();
     fs::write(&gate, "").unwrap();
     grid.succeeds(id, SOON);
     assert_eq!(whole(&grid.task(id), "attempt"), 2);

@@ -422,6 +422,8 @@ mod tests {
                 problem.contains("`state_dir`") && problem.contains(&*folder.path().to_string_lossy()),
                 "{problem}"
             );
+        } else {
+            eprintln!("SKIPPED in part: only root can give tasks other users");
         }
         let flags = Keys { name: Some("w2".to_owned()), ..Keys::default() };
         let problem = read(folder.path(), "", flags).unwrap_err();

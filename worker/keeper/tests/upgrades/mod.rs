@@ -78,7 +78,7 @@ fn output_input_ends_and_orders_ahead_are_kept() {
 
 #[test]
 fn the_count_of_input_read_is_kept_after_the_input_has_ended() {
-    let mut keeper = Keeper::start();
+    let Some(mut keeper) = start() else { return };
     // Some implementations of `head` read ahead.
     let script = format!("dd bs=1 count=2; {GATE}; dd bs=1 count=3");
     let order = Spawn { takes_input: true, ..spawn(&keeper, 1, &["sh", "-c", &script]) };

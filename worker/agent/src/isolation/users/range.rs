@@ -157,7 +157,7 @@ mod tests {
             let problem = TaskUsers::read(Some("200000-265535")).expect_err("this isn't root");
             assert!(problem.contains("only root"), "{problem}");
             assert_eq!(TaskUsers::read(None), Ok(TaskUsers::Worker));
-            return;
+            return eprintln!("SKIPPED in part: only root can have a range of users");
         }
         for text in ["", "7", "0-5000", "5000-10", "200000-200998", "200000-2147483648", "-1-5000"] {
             let problem = TaskUsers::read(Some(text)).expect_err(text);
