@@ -91,7 +91,13 @@ pub trait CommandLine {
     /// Waits until every task of the job has ended; returns the job.
     #[track_caller]
     fn wait_for_end(&self, id: u64, limit: Duration) -> Value {
-        self.wait_for_state(id, "succeeded|failed|cancelled|skipped", limit)
+        // One command may not run as long as some jobs do.
+        let timeout = format!("{}ms", limit.min(Duration::from_secs(60)).as_millis());
+        eventually(&format!("job {id} has ended"), limit, || {
+            self.millgrid(["wait", &id.to_string(), "--timeout", &timeout]);
+            Some(self.job(id))
+                .filter(|job| ["succeeded", "failed", "cancelled", "skipped"].contains(&text(job, "state")))
+        })
     }
 
     /// Waits for the job's end, which must be a success; returns the job.

@@ -5,8 +5,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The polling interval.
-const LOOK: Duration = Duration::from_millis(20);
+/// The bounds of the pause between two polls.
+const MIN_PAUSE: Duration = Duration::from_millis(20);
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 /// Looks until `condition` holds; panics with `what` after `limit`.
 #[track_caller]
@@ -19,10 +20,13 @@ pub fn until(what: &str, limit: Duration, mut condition: impl FnMut() -> bool) {
 pub fn eventually<T>(what: &str, limit: Duration, mut condition: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
+        let polled = Instant::now();
         if let Some(found) = condition() {
             return found;
         }
         assert!(start.elapsed() < limit, "not within {limit:?}: {what}");
-        thread::sleep(LOOK);
+        // Most conditions start `millgrid`, so a long wait backs off. A cheap one, such as reading a file, stays prompt.
+        let pause = (start.elapsed() / 4).min(polled.elapsed() * 50).clamp(MIN_PAUSE, MAX_PAUSE);
+        thread::sleep(pause.min(limit.saturating_sub(start.elapsed())));
     }
 }

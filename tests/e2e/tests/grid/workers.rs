@@ -86,10 +86,13 @@ fn outputs_of_a_worker_lost_while_it_publishes_are_whole_all_the_same() {
     let grid = Grid::start(Options { workers: 2, cpus: 1, ..Options::default() });
     let file = grid.file("published").display().to_string();
     // Many files, so that there is a while between the first upload and the last completion.
-    let script =
-        format!("for n in $(seq 40); do head -c 8000000 /dev/zero > part-$n; done; echo $MILLGRID_ATTEMPT >> {file}");
+    let script = format!(
+        "until test -e {file}; do sleep 0.05; done
+        for n in $(seq 40); do head -c 8000000 /dev/zero > part-$n; done; echo $MILLGRID_ATTEMPT >> {file}"
+    );
     let id = grid.submit_shell(&["--out", "part-*=s3://dev/lost/"], &script);
     let worker = worker_of(&grid, id);
+    std::fs::write(&file, "").unwrap();
     grid.wait_for_lines("published", 1, SOON);
     grid.dev("kill", &[&worker]).ok();
     grid.succeeds(id, EXPIRY);
