@@ -18,6 +18,7 @@ use walkdir::WalkDir;
 
 use self::{grid::Grid, words::Counts};
 use crate::{
+    estimate,
     process::Interrupt,
     test::seconds,
     workspace::{BINARIES, Workspace},
@@ -61,7 +62,8 @@ pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> a
     for input in &inputs {
         expected.add(&fs::read(&input.path).with_context(|| format!("can't read {}", input.path.display()))?);
     }
-    say("build", &format!("{} (the first time takes some minutes)", BINARIES.join(", ")));
+    println!("{}", estimate::DEMO.describe(workspace));
+    say("build", &BINARIES.join(", "));
     workspace.build_binaries(interrupt)?;
     let begun = Instant::now();
     let grid = Grid::start(workspace.program("millgrid"), interrupt)?;

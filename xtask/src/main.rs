@@ -3,6 +3,7 @@
 mod bench;
 mod demo;
 mod docs;
+mod estimate;
 mod fuzz;
 mod install;
 mod package;
@@ -39,8 +40,11 @@ enum Command {
     Demo(demo::Options),
     /// Run every test that CI runs; the last line is `N passed, N failed`, with `, N skipped` if any were
     Test(test::Options),
-    /// Run the end-to-end tests that are too slow or heavy for CI
+    /// Run the tests that are too slow or heavy for CI
     Soak {
+        /// Run this step alone; may be given several times
+        #[arg(long, value_name = "STEP")]
+        only: Vec<String>,
         /// Run only tests with this in their name
         filter: Option<String>,
     },
@@ -63,7 +67,7 @@ enum Command {
     Prove(prove::Options),
     /// Run the whole grid on one thread from a seed, with faults
     Simulate {
-        /// --seed S, --seeds N, --minutes M, --plant BUG, --plant list, --scenario NAME, --twice
+        /// --seed S, --seeds N, --minutes M, --plant BUG, --plant list, --until INVARIANTS, --scenario NAME, --twice
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
@@ -130,13 +134,12 @@ fn main() -> ExitCode {
 }
 
 fn run(command: Command) -> anyhow::Result<ExitCode> {
-    let is_linted = matches!(command, Command::Test(_) | Command::Soak { .. } | Command::Day { .. });
-    let workspace = Workspace { is_linted, ..Workspace::open(command.profile())? };
+    let workspace = Workspace::open(command.profile())?;
     let interrupt = Interrupt::register()?;
     match command {
         Command::Demo(options) => demo::run(&workspace, &interrupt, &options),
         Command::Test(options) => test::run(&workspace, &interrupt, &options),
-        Command::Soak { filter } => test::soak(&workspace, &interrupt, filter.as_deref()),
+        Command::Soak { only, filter } => test::soak(&workspace, &interrupt, &only, filter.as_deref()),
         Command::Fix => fix(&workspace, &interrupt),
         Command::Docs => docs::run(&workspace, &interrupt),
         Command::Ui => ui::run(&workspace, &interrupt),

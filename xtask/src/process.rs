@@ -24,7 +24,7 @@ const LOOK: Duration = Duration::from_millis(5);
 const PROGRESS: Duration = Duration::from_secs(30);
 
 /// Whether the user asked to stop.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Interrupt(Arc<AtomicBool>);
 
 impl Interrupt {
@@ -59,9 +59,12 @@ pub fn run(command: &mut Command, interrupt: &Interrupt) -> anyhow::Result<bool>
 
 /// Like `run`, for a build. Cargo shows its bar on a terminal alone; elsewhere a line says now and then how far it is.
 pub fn run_cargo(build: &mut Command, interrupt: &Interrupt) -> anyhow::Result<bool> {
-    if io::stderr().is_terminal() {
-        return run(build, interrupt);
-    }
+    if io::stderr().is_terminal() { run(build, interrupt) } else { run_cargo_with_lines(build, interrupt) }
+}
+
+/// Like [`run_cargo`], but never with the bar, for a build beside which others print.
+pub fn run_cargo_with_lines(build: &mut Command, interrupt: &Interrupt) -> anyhow::Result<bool> {
+    build.env("CARGO_TERM_COLOR", "never");
     build.env("CARGO_TERM_PROGRESS_WHEN", "always").env("CARGO_TERM_PROGRESS_WIDTH", "80");
     let mut group = Group::spawn(build.stdin(Stdio::null()).stderr(Stdio::piped()))?;
     let stderr = group.child.stderr.take().context("cargo has no stderr")?;
@@ -71,6 +74,10 @@ pub fn run_cargo(build: &mut Command, interrupt: &Interrupt) -> anyhow::Result<b
         for drawn in BufReader::new(stderr).split(b'\r').map_while(Result::ok) {
             for line in String::from_utf8_lossy(&drawn).lines() {
                 match progress(line) {
+                    None if matches!(
+                        line.split_whitespace().next(),
+                        None | Some("Compiling" | "Downloaded" | "Downloading")
+                    ) => {}
                     None => eprintln!("{line}"),
                     Some((done, all)) if told.elapsed() > PROGRESS => {
                         eprintln!("  built  {done} of {all} parts");

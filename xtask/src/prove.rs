@@ -10,7 +10,7 @@ use anyhow::ensure;
 use crate::{
     process::{self, Interrupt},
     python::Environment,
-    test::simulation::PLANTED_MINUTES,
+    test::simulation::Simulator,
     tools,
     workspace::{BINARIES, Workspace},
 };
@@ -51,19 +51,13 @@ pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> a
 }
 
 fn simulate(workspace: &Workspace, interrupt: &Interrupt, hours: u64) -> anyhow::Result<()> {
-    let simulation = |arguments: &[&str]| {
-        let mut command = Command::new(workspace.program("simulation"));
-        process::capture(command.args(arguments), interrupt)
-    };
+    let simulator = Simulator { workspace, interrupt };
     println!("== simulation");
-    let run = simulation(&["--minutes", &(hours * 60).to_string()])?;
-    print!("{}", run.stdout);
-    ensure!(run.code == Some(0), "the simulation failed\n{}", run.stderr);
-    let plants = simulation(&["--plant", "list"])?.stdout;
-    for plant in plants.lines() {
-        let search = simulation(&["--plant", plant, "--minutes", PLANTED_MINUTES])?;
-        ensure!(search.code == Some(1), "the planted bug `{plant}` was not found\n{}", search.stderr);
+    print!("{}", simulator.run(&["--minutes", &(hours * 60).to_string()], 0)?);
+    let plants = simulator.plants()?;
+    for plant in &plants {
+        println!("`{plant}` breaks {}", simulator.find(plant)?);
     }
-    println!("all {} planted bugs found", plants.lines().count());
+    println!("all {} planted bugs found", plants.len());
     Ok(())
 }

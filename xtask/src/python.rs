@@ -10,6 +10,7 @@ use anyhow::{Context, bail};
 
 use crate::{
     process::{self, Interrupt},
+    tools,
     workspace::Workspace,
 };
 
@@ -40,7 +41,7 @@ impl Environment {
     /// PATH.
     pub fn of(folder: &Path, interpreter: &str, interrupt: &Interrupt) -> anyhow::Result<Option<Self>> {
         let python = folder.join("bin/python");
-        if python.exists() {
+        if python.exists() && folder.join("bin/pip").exists() {
             return Ok(Some(Self { python }));
         }
         let Some(program) = on_path(interpreter) else { return Ok(None) };
@@ -68,14 +69,27 @@ impl Environment {
         requirements: &[&str],
         interrupt: &Interrupt,
     ) -> anyhow::Result<Self> {
-        let (environment, package) =
-            (Self::open(&workspace.target.join("xtask").join(name), interrupt)?, workspace.root.join("python"));
-        let mut needs = environment.pip(["install"]);
-        needs.args(requirements).arg(format!("{}[s3]", package.display()));
-        for mut install in [needs, environment.reinstall(&package)] {
-            process::output(&mut install, interrupt).context("pip can't install the packages")?;
+        let environment = Self::open(&workspace.cache(name), interrupt)?;
+        if !requirements.is_empty() {
+            process::output(environment.pip(["install"]).args(requirements), interrupt)?;
         }
+        environment.install_package(&workspace.root.join("python"), "[s3]", interrupt)?;
         Ok(environment)
+    }
+
+    /// An environment with the packages of `requirements`, the text of a requirements file, and no others.
+    pub fn with_requirements(
+        workspace: &Workspace,
+        name: &str,
+        requirements: &str,
+        interrupt: &Interrupt,
+    ) -> anyhow::Result<Self> {
+        let directory = cached(workspace.cache(name), requirements, |directory| {
+            let (environment, file) = (Self::open(directory, interrupt)?, directory.join("requirements.txt"));
+            fs::write(&file, requirements)?;
+            process::output(environment.pip(["install", "--requirement"]).arg(file), interrupt).map(drop)
+        })?;
+        Ok(Self { python: directory.join("bin/python") })
     }
 
     /// The environment's interpreter with these arguments.
@@ -92,21 +106,30 @@ impl Environment {
         pip
     }
 
-    /// Takes a package from its folder as it is now.
-    pub fn reinstall(&self, package: &Path) -> Command {
+    /// Installs a wheel or a directory as it is now, with `extras` such as `[s3]`.
+    pub fn install_package(&self, package: &Path, extras: &str, interrupt: &Interrupt) -> anyhow::Result<()> {
         // pip takes a package of the same version for the same package.
-        let mut install = self.pip(["install", "--force-reinstall", "--no-deps"]);
-        install.arg(package);
-        install
+        process::output(self.pip(["install", "--force-reinstall", "--no-deps"]).arg(package), interrupt)?;
+        process::output(self.pip(["install"]).arg(format!("{}{extras}", package.display())), interrupt).map(drop)
     }
+}
+
+/// [`tools::cached`] for an environment, which is also made again when its interpreter has been uninstalled.
+pub fn cached(
+    directory: PathBuf,
+    recipe: &str,
+    fill: impl FnOnce(&Path) -> anyhow::Result<()>,
+) -> anyhow::Result<PathBuf> {
+    let python = directory.join("bin/python");
+    if python.is_symlink() && !python.exists() {
+        fs::remove_dir_all(&directory).with_context(|| format!("can't remove {}", directory.display()))?;
+    }
+    tools::cached(directory, recipe, fill)
 }
 
 /// `cargo xtask aws-smoke`: `terraform/smoke.py`, with what it needs.
 pub fn aws_smoke(workspace: &Workspace, interrupt: &Interrupt, arguments: &[String]) -> anyhow::Result<ExitCode> {
-    let environment = Environment::open(&workspace.target.join("xtask/aws-smoke"), interrupt)?;
-    if !process::run(&mut environment.pip(["install", "boto3>=1.42"]), interrupt)? {
-        bail!("pip can't install boto3");
-    }
+    let environment = Environment::with_requirements(workspace, "aws-smoke", "boto3>=1.42", interrupt)?;
     let mut smoke = environment.command([]);
     smoke.arg(workspace.root.join("terraform/smoke.py")).args(arguments);
     process::replace(smoke)

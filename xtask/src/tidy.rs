@@ -13,7 +13,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use walkdir::WalkDir;
 
 use crate::{ui, workspace::Workspace};
@@ -52,6 +52,10 @@ pub struct Source {
 /// Checks every rule.
 pub fn check(workspace: &Workspace) -> anyhow::Result<Vec<Finding>> {
     let sources = sources(&workspace.root)?;
+    for directory in words::directories().chain(modules::DIRECTORIES) {
+        let exists = sources.iter().any(|source| source.path.starts_with(directory));
+        ensure!(exists, "{directory} has no sources, so its rules would check nothing; update xtask/src/tidy/");
+    }
     Ok(vec![
         Finding { rule: "every crate imports only what its layer may", broken: layers::check(&workspace.packages) },
         Finding { rule: "pure crates touch no clock, thread, file or socket", broken: words::impure(&sources) },

@@ -1,6 +1,10 @@
 //! Installs the programs that xtask needs and the machine lacks.
 
-use std::{path::PathBuf, process::Command};
+use std::{
+    fs::{self, File},
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use anyhow::{Context, ensure};
 
@@ -10,13 +14,88 @@ use crate::{
     workspace::Workspace,
 };
 
+/// The start of a script that downloads Debian's packages with `$lists`. The machine's own lists may be empty.
+pub const UPDATE_LISTS: &str = r#"mkdir -p lists/partial
+lists="-o Dir::State::Lists=$PWD/lists"
+apt-get -qq $lists update"#;
+
+/// Unpacks the package `$1`, after [`UPDATE_LISTS`].
+const UNPACK: &str = r#"apt-get -qq $lists download "$1"
+dpkg-deb --extract *.deb .
+rm -r lists *.deb"#;
+
+/// Installs a minimal Debian, with the debootstrap that is unpacked in `$1`.
+pub const DEBOOTSTRAP: &str = r#"export DEBOOTSTRAP_DIR="$1/usr/share/debootstrap"
+unshare --mount --pid --kill-child "$1/usr/sbin/debootstrap" --variant=minbase bookworm "$PWD" >&2"#;
+
+/// Returns `directory`, after calling `fill` on an empty one unless it was filled from the same `recipe` before.
+///
+/// The recipe is stored beside the directory once that is complete. Its lock keeps concurrent callers apart.
+pub fn cached(
+    directory: PathBuf,
+    recipe: &str,
+    fill: impl FnOnce(&Path) -> anyhow::Result<()>,
+) -> anyhow::Result<PathBuf> {
+    let update = || {
+        let stamp = directory.with_added_extension("recipe");
+        fs::create_dir_all(directory.with_file_name(""))?;
+        let lock = File::options().create(true).append(true).open(&stamp)?;
+        lock.lock()?;
+        if directory.exists() && fs::read_to_string(&stamp)? == recipe {
+            return Ok(());
+        }
+        lock.set_len(0)?;
+        if directory.exists() {
+            fs::remove_dir_all(&directory)?;
+        }
+        fs::create_dir(&directory)?;
+        fill(&directory).inspect_err(|_| drop(fs::remove_dir_all(&directory)))?;
+        anyhow::Ok(fs::write(&stamp, recipe)?)
+    };
+    update().with_context(|| format!("can't install {}", directory.display()))?;
+    Ok(directory)
+}
+
+/// Runs a shell script in a directory.
+pub fn script(directory: &Path, script: &str, arguments: &[&Path], interrupt: &Interrupt) -> anyhow::Result<()> {
+    let mut shell = Command::new("sh");
+    process::output(shell.args(["-euc", script, "sh"]).args(arguments).current_dir(directory), interrupt).map(drop)
+}
+
+/// Installs packages of conda-forge, and returns their prefix. `packages` are arguments of `micromamba create`.
+pub fn conda(workspace: &Workspace, name: &str, packages: &str, interrupt: &Interrupt) -> anyhow::Result<PathBuf> {
+    let create =
+        format!(r#"micromamba create --quiet --yes --no-pyc --prefix "$PWD/env" --channel conda-forge {packages}"#);
+    let directory = cached(workspace.cache(name), &create, |directory| {
+        ensure!(on_path("micromamba").is_some(), "it comes from conda-forge; install `micromamba`");
+        script(directory, &create, &[], interrupt)
+    });
+    Ok(directory?.join("env"))
+}
+
+/// Unpacks a Debian package without installing it, which needs no root, and returns its directory.
+pub fn unpack(workspace: &Workspace, package: &str, interrupt: &Interrupt) -> anyhow::Result<PathBuf> {
+    let unpack = format!("{UPDATE_LISTS}\n{UNPACK}");
+    cached(workspace.cache(package), &unpack, |directory| script(directory, &unpack, &[package.as_ref()], interrupt))
+}
+
+/// The root file system of a minimal Debian. Tests share it, so they copy it and never change it.
+pub fn debian_root(workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Result<PathBuf> {
+    cached(workspace.cache("debian-root"), DEBOOTSTRAP, |directory| {
+        ensure!(rustix::process::geteuid().is_root(), "debootstrap needs root");
+        script(directory, DEBOOTSTRAP, &[&unpack(workspace, "debootstrap", interrupt)?], interrupt)
+    })
+}
+
 /// Installs the Debian package of each `(program, package)` whose program is not on the PATH. That takes root and apt.
 pub fn apt(needs: &[(&str, &str)], interrupt: &Interrupt) -> anyhow::Result<()> {
-    let missing: Vec<&str> =
+    let mut missing: Vec<&str> =
         needs.iter().filter(|(program, _)| on_path(program).is_none()).map(|(_, package)| *package).collect();
     if missing.is_empty() {
         return Ok(());
     }
+    missing.sort_unstable();
+    missing.dedup();
     let names = missing.join(" ");
     let can_install = rustix::process::geteuid().is_root() && on_path("apt-get").is_some();
     ensure!(can_install, "missing packages; install them as root with `apt-get install {names}`");
@@ -32,7 +111,7 @@ pub fn apt(needs: &[(&str, &str)], interrupt: &Interrupt) -> anyhow::Result<()> 
 
 /// Compiles a program from crates.io into the target directory, unless it is there, and returns its path.
 pub fn cargo(workspace: &Workspace, name: &str, version: &str, interrupt: &Interrupt) -> anyhow::Result<PathBuf> {
-    let root = workspace.target.join("xtask").join(format!("{name}-{version}"));
+    let root = workspace.cache(&format!("{name}-{version}"));
     let program = root.join("bin").join(name);
     if !program.exists() {
         eprintln!("   compiling {name} {version}");
@@ -43,4 +122,25 @@ pub fn cargo(workspace: &Workspace, name: &str, version: &str, interrupt: &Inter
         process::output(&mut install, interrupt).with_context(|| format!("can't install {name}"))?;
     }
     Ok(program)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_is_filled_again_after_a_failure_or_a_change_of_its_recipe() -> anyhow::Result<()> {
+        let cache = tempfile::tempdir()?;
+        let files = |recipe: &str, fill: &str| -> Option<Vec<_>> {
+            let fill = |directory: &Path| script(directory, fill, &[], &Interrupt::default());
+            let directory = cached(cache.path().join("tool"), recipe, fill).ok()?;
+            Some(fs::read_dir(directory).ok()?.flatten().map(|file| file.file_name()).collect())
+        };
+        assert_eq!(files("1", "touch a"), Some(vec!["a".into()]));
+        assert_eq!(files("1", "touch b"), Some(vec!["a".into()]));
+        assert_eq!(files("2", "touch c"), Some(vec!["c".into()]));
+        assert_eq!(files("3", "touch d; false"), None);
+        assert_eq!(files("3", "touch e"), Some(vec!["e".into()]));
+        Ok(())
+    }
 }

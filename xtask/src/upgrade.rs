@@ -89,6 +89,7 @@ fn unpack(workspace: &Workspace, interrupt: &Interrupt, commit: &str, cache: &Pa
 fn build(workspace: &Workspace, interrupt: &Interrupt, source: &Path, cache: &Path) -> anyhow::Result<PathBuf> {
     let target = cache.join("target");
     let mut cargo = workspace.cargo(["build", "--release", "--locked", "--config", "profile.release.opt-level=0"]);
+    cargo.env_remove("RUSTC_WORKSPACE_WRAPPER").env_remove("MILLGRID_COMMIT");
     for package in OPTIMIZED_PACKAGES {
         cargo.args(["--config", &format!("profile.release.package.{package}.opt-level=0")]);
     }

@@ -14,7 +14,7 @@ use crate::{
 /// Builds both into a folder.
 pub fn run(workspace: &Workspace, interrupt: &Interrupt, into: &Path) -> anyhow::Result<ExitCode> {
     workspace.build(package::programs(), interrupt)?;
-    let environment = Environment::open(&workspace.target.join("xtask/python"), interrupt)?;
+    let environment = Environment::open(&workspace.cache("wheel"), interrupt)?;
     let into = env::current_dir()?.join(into);
     let mut build = environment.pip(["wheel", "--no-deps", "--wheel-dir"]);
     build.arg(&into).args(["python", "python/programs"].map(|folder| workspace.root.join(folder)));

@@ -14,6 +14,8 @@ use crate::process::{self, Interrupt};
 /// The programs that make up the product.
 pub const BINARIES: [&str; 3] = ["millgrid", "millgrid-coordinator", "millgrid-worker"];
 
+const CLIPPY: &str = "clippy-driver";
+
 /// The repository this program was built from.
 pub struct Workspace {
     /// The folder of the root `Cargo.toml`.
@@ -26,6 +28,8 @@ pub struct Workspace {
     pub profile: Profile,
     /// Whether clippy compiles the members, so that a build also lints them; see `docs/design/builds.md`.
     pub is_linted: bool,
+    /// Whether `CI=true` is set, under which a skipped check fails.
+    pub is_ci: bool,
 }
 
 /// A Cargo profile; see `docs/design/builds.md`.
@@ -89,7 +93,9 @@ impl Workspace {
         let metadata: Value = serde_json::from_slice(&output.stdout).context("`cargo metadata` is no JSON")?;
         let target = metadata["target_directory"].as_str().context("`cargo metadata` names no target folder")?.into();
         let packages = metadata["packages"].as_array().map(Vec::as_slice).unwrap_or_default();
-        Ok(Self { root, target, packages: packages.iter().map(package).collect(), profile, is_linted: false })
+        let has_clippy = || Command::new(CLIPPY).arg("--version").output().is_ok_and(|output| output.status.success());
+        let (is_linted, is_ci) = (profile == Profile::Dev && has_clippy(), env::var("CI").is_ok_and(|ci| ci == "true"));
+        Ok(Self { root, target, packages: packages.iter().map(package).collect(), profile, is_linted, is_ci })
     }
 
     /// Cargo at the root, without what an outer cargo put into the environment: build scripts that watch those
@@ -98,7 +104,11 @@ impl Workspace {
         let mut command = cargo_in(&self.root);
         command.args(arguments);
         if self.is_linted {
-            command.env("RUSTC_WORKSPACE_WRAPPER", "clippy-driver");
+            command.env("RUSTC_WORKSPACE_WRAPPER", CLIPPY);
+        }
+        // With the real commit in them, the programs would be compiled again after each commit.
+        if self.profile == Profile::Dev && !self.is_ci && env::var_os("MILLGRID_COMMIT").is_none() {
+            command.env("MILLGRID_COMMIT", "dev");
         }
         command
     }
@@ -112,6 +122,11 @@ impl Workspace {
             bail!("`cargo {}` failed", arguments.join(" "));
         }
         String::from_utf8(output.stdout).context("cargo prints no text")
+    }
+
+    /// The path of a tool or log that xtask keeps in the target directory.
+    pub fn cache(&self, name: &str) -> PathBuf {
+        self.target.join("xtask").join(name)
     }
 
     /// The directory of the built programs.

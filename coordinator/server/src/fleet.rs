@@ -335,7 +335,7 @@ mod tests {
         assert_eq!(call("echo zone a; echo zone ' '; echo zone b; :", vec![list.clone()]).await[0].zones, ["a", "b"]);
         // Output beyond the limit is still drained.
         assert_eq!(run("yes | head -c 3000000; :", &list).await, Ok(vec![]));
-        // A background child keeps the pipes open.
-        assert_eq!(run("echo worker a; sleep 50 & :", &list).await, Ok(vec![text("a")]));
+        // A background child keeps the pipes open, for as long as this test program runs.
+        assert_eq!(run("echo worker a; tail --pid $PPID -s 0.1 -f /dev/null & :", &list).await, Ok(vec![text("a")]));
     }
 }

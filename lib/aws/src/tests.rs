@@ -57,7 +57,7 @@ async fn get_directly(access: Access, client: &aws_sdk_s3::Client) -> bool {
 /// The answer to a question, from a process that has only these variables.
 fn ask(question: &str, home: &Path, variables: &[(&str, &str)]) -> String {
     let output = Command::new(env::current_exe().unwrap())
-        .args(["--exact", "tests::child", "--nocapture"])
+        .args(["--exact", "tests::child", "--ignored", "--nocapture"])
         .env_clear()
         .env("HOME", home)
         .envs([("QUESTION", question), ("AWS_REGION", "us-east-2"), ("AWS_EC2_METADATA_DISABLED", "true")])
@@ -71,6 +71,7 @@ fn ask(question: &str, home: &Path, variables: &[(&str, &str)]) -> String {
 
 /// The child process of [`ask`]. Without a question it does nothing.
 #[tokio::test]
+#[ignore = "helper process"]
 async fn child() {
     let Ok(question) = env::var("QUESTION") else { return };
     let access = Access { attempts: 1, ..Access::default() };

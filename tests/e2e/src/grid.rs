@@ -7,7 +7,7 @@ use std::{
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::{Command, Stdio},
-    sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak},
+    sync::{Arc, Mutex, PoisonError, Weak},
     thread,
     time::Duration,
 };
@@ -25,9 +25,6 @@ use crate::{
 
 /// The timeout of `down`, with room for a busy machine; the promise is 3 s and is tested where nothing else runs.
 const DOWN: Duration = Duration::from_secs(10);
-
-/// Tests that measure wait here until they are alone.
-static ROOM: RwLock<()> = RwLock::new(());
 
 /// The grid that several tests use at a time; it ends with the last of them.
 static SHARED: Mutex<Weak<Grid>> = Mutex::new(Weak::new());
@@ -64,37 +61,22 @@ pub struct Grid {
 /// One test's handle on a grid. When it is dropped, the replicas must be equal.
 pub struct Test {
     grid: Arc<Grid>,
-    _room: Room,
-}
-
-/// A guard of `ROOM`: shared by ordinary tests, exclusive for tests that measure.
-enum Room {
-    Some { _guard: RwLockReadGuard<'static, ()> },
-    All { _guard: RwLockWriteGuard<'static, ()> },
-}
-
-impl Room {
-    fn some() -> Self {
-        Self::Some { _guard: ROOM.read().unwrap_or_else(PoisonError::into_inner) }
-    }
 }
 
 impl Grid {
     /// A grid for tests that only submit work: two workers of two cpus.
     #[track_caller]
     pub fn shared() -> Test {
-        let room = Room::some();
         let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
         let grid = shared.upgrade().unwrap_or_else(|| Arc::new(Self::new(Options::default())));
         *shared = Arc::downgrade(&grid);
-        Test { grid, _room: room }
+        Test { grid }
     }
 
     /// A grid of the test's own.
     #[track_caller]
     pub fn start(options: Options) -> Test {
-        let room = Room::some();
-        Test { grid: Arc::new(Self::new(options)), _room: room }
+        Test { grid: Arc::new(Self::new(options)) }
     }
 
     /// A grid of the test's own whose tasks have users of their own; `None` where that isn't permitted, which is said and
@@ -106,13 +88,6 @@ impl Grid {
             return None;
         }
         Some(Self::start(Options { sandbox: true, ..options }))
-    }
-
-    /// A grid of the test's own, while no other test runs.
-    #[track_caller]
-    pub fn start_alone(options: Options) -> Test {
-        let room = Room::All { _guard: ROOM.write().unwrap_or_else(PoisonError::into_inner) };
-        Test { grid: Arc::new(Self::new(options)), _room: room }
     }
 
     #[track_caller]

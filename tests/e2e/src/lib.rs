@@ -1,7 +1,7 @@
 //! A whole grid of real processes for a test, driven through the command line as its users drive it.
 //!
-//! A test takes [`Grid::shared`] when it only submits work, [`Grid::start`] when it breaks something, and
-//! [`Grid::start_alone`] when it measures. However the test ends, the grid's replicas are compared and every
+//! A test takes [`Grid::shared`] when it only submits work, and [`Grid::start`] when it breaks something.
+//! One that measures goes into `tests/timed/`. However the test ends, the grid's replicas are compared and every
 //! process of it is gone afterwards. A [`Cluster`] is set up without `millgrid dev`; [`CommandLine`] drives both kinds.
 
 #![allow(clippy::unwrap_used)]

@@ -21,6 +21,9 @@ struct Arguments {
     /// Plant a bug, which must be found; `list` prints their names.
     #[arg(long, value_name = "BUG")]
     plant: Option<String>,
+    /// Go on with the next seed unless the planted bug breaks one of these invariants, such as `I1,I9`.
+    #[arg(long, value_name = "INVARIANTS", value_delimiter = ',', requires = "plant")]
+    until: Vec<String>,
     /// Play this scenario in place of random work and faults; with one seed, unless more are asked for.
     #[arg(long)]
     scenario: Option<Scenario>,
@@ -50,7 +53,7 @@ fn main() -> ExitCode {
         Some(scenario) => simulation::play(scenario, seed, arguments.slots, plant),
         None => simulation::run(seed, plant),
     };
-    let mut figures = Figures::default();
+    let (mut figures, mut code) = (Figures::default(), ExitCode::SUCCESS);
     for seed in arguments.seed.unwrap_or(0).. {
         let run = run_seed(seed);
         let broken = run.violation.clone().or_else(|| {
@@ -67,8 +70,10 @@ fn main() -> ExitCode {
             let scenario = arguments.scenario.and_then(|scenario| scenario.to_possible_value());
             let scenario = scenario.map(|value| format!(" --scenario {}", value.get_name())).unwrap_or_default();
             println!("repeat with: cargo xtask simulate --seed {seed}{planted}{scenario}");
-            println!("{figures}");
-            return ExitCode::from(1);
+            code = ExitCode::from(1);
+            if arguments.until.is_empty() || arguments.until.iter().any(|name| name == violation.invariant) {
+                break;
+            }
         }
         let enough = match (arguments.seed, arguments.seeds, arguments.minutes) {
             (Some(_), _, _) => true,
@@ -81,5 +86,5 @@ fn main() -> ExitCode {
         }
     }
     println!("{figures}");
-    ExitCode::SUCCESS
+    code
 }

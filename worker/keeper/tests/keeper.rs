@@ -407,6 +407,7 @@ fn a_thousand_quick_processes_end_each_once() {
 
 /// Not a test: the process that [`Keeper::start`] makes of this program.
 #[test]
+#[ignore = "helper process"]
 fn keeper_process() {
     if let Some(directory) = std::env::var_os("KEEPER_DIRECTORY") {
         worker_keeper::run(Path::new(&directory)).unwrap();
@@ -418,7 +419,7 @@ fn keeper_process() {
 #[allow(unsafe_code)]
 fn keeper_command(directory: &Path) -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["--exact", "keeper_process", "--nocapture"]).env("KEEPER_DIRECTORY", directory);
+    command.args(["--exact", "keeper_process", "--ignored", "--nocapture"]).env("KEEPER_DIRECTORY", directory);
     // The keeper gets a group of its own, as when the agent starts it.
     command.process_group(0);
     let ignore_children = || {

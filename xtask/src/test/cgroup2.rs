@@ -6,32 +6,20 @@ use std::{
     os::unix::fs::symlink,
     path::{Path, PathBuf},
     process::Command,
-    time::Duration,
 };
 
-use anyhow::{Context, anyhow};
+use anyhow::Context;
 
-use super::{
-    Tally,
-    infrastructure::made,
-    libtest,
-    steps::{Surroundings, show, with_tests},
-};
-use crate::{
-    process::{self, Ended},
-    python::on_path,
-    tools,
-};
+use super::{Surroundings, Tally, libtest};
+use crate::{process, python::on_path, tools};
 
 const QEMU: &str = "qemu-system-x86_64";
+/// The Debian packages that the step needs.
+pub const PACKAGES: &[(&str, &str)] = &[(QEMU, "qemu-system-x86"), ("systemd-run", "systemd")];
 const SYSTEMD: &str = "/lib/systemd/systemd";
-/// A timeout of many times the usual run time.
-const LIMIT: Duration = Duration::from_secs(600);
 
-/// A script that unpacks Debian's packages. The machine's own lists of packages may be empty.
-const DEBIAN: &str = "mkdir -p lists/partial
-lists=\"-o Dir::State::Lists=$PWD/lists\"
-apt-get -qq $lists update
+/// Unpacks Debian's kernel and busybox, after [`tools::UPDATE_LISTS`].
+const DEBIAN: &str = "\
 kernel=$(apt-cache $lists depends linux-image-cloud-amd64 | sed -n 's/.*Depends: linux-image/linux-image/p')
 apt-get -qq $lists download $kernel busybox
 for package in *.deb; do dpkg-deb --extract $package all; done
@@ -48,7 +36,7 @@ Delegate=yes
 OOMPolicy=continue
 TasksMax=infinity
 Environment=MILLGRID_TEST_GUEST=1
-ExecStart=/bin/keeper-tests --color never --test-threads 1 --skip fork_server limits:: guests:: upgrades:: systemd::
+ExecStart=/bin/keeper-tests --color never --show-output --test-threads 1 --skip fork_server limits:: guests:: upgrades:: systemd::
 ";
 /// A stub in place of the units that need EC2.
 const NOTHING: &str = "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/bin/true\n";
@@ -74,22 +62,27 @@ const FILES: [(&str, &str); 8] = [
 /// Boots the machine, and counts the tests that it prints.
 pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     if env::consts::ARCH != "x86_64" {
-        return Ok(Tally::skip("the virtual machine needs an x86-64 host"));
+        return Ok(surroundings.skip_even_in_ci("the virtual machine needs an x86-64 host"));
     }
-    if let Err(error) = tools::apt(&[(QEMU, "qemu-system-x86"), ("systemd-run", "systemd")], surroundings.interrupt) {
-        return Tally::skip_outside_ci(error);
+    if let Err(error) = tools::apt(PACKAGES, surroundings.interrupt) {
+        return Ok(surroundings.skip(error));
     }
     if on_path("apt-get").is_none() || !Path::new(SYSTEMD).exists() {
-        return Tally::skip_outside_ci(anyhow!("the virtual machine is built from Debian's packages and {SYSTEMD}"));
+        return Ok(surroundings.skip(format!("the virtual machine is built from Debian's packages and {SYSTEMD}")));
     }
-    let debian = made(surroundings, &surroundings.workspace.target.join("xtask/cgroup2"), DEBIAN, &[])?;
+    let unpack = format!("{}\n{DEBIAN}", tools::UPDATE_LISTS);
+    let debian = tools::cached(surroundings.workspace.cache("cgroup2"), &unpack, |directory| {
+        tools::script(directory, &unpack, &[], surroundings.interrupt)
+    })?;
     let folder = tempfile::Builder::new().prefix("millgrid-cgroup2-").tempdir()?;
     let root = folder.path().join("root");
     fill(surroundings, &root, &debian.join("busybox"))?;
     let pack = "chmod -R a+rX .; chmod 1777 tmp; find . | bin/busybox cpio -o -H newc -R 0:0 > ../initramfs";
     process::output(Command::new("sh").args(["-ec", pack]).current_dir(&root), surroundings.interrupt)?;
 
-    let mut qemu = Command::new(QEMU);
+    // The step runs at a low priority, so CPU time tells better than a timeout whether the machine hangs.
+    let mut qemu = Command::new("sh");
+    qemu.args(["-ec", "ulimit -t 600; exec \"$@\"", "sh", QEMU]);
     qemu.args("-accel tcg -m 1G -nodefaults -display none -serial stdio -no-reboot".split(' '));
     // The guest's clock counts instructions, so a busy host makes no test miss its time limit.
     qemu.args(["-icount", "shift=1,sleep=off"]);
@@ -97,14 +90,7 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     // The kernel's check of its timer fails when the host is busy.
     let options = "console=ttyS0 quiet loglevel=1 panic=-1 no_timer_check mitigations=off systemd.log_target=console";
     qemu.arg("-append").arg(format!("{options} rdinit={SYSTEMD} systemd.log_level=warning systemd.unit=tests.service"));
-    let (ended, output) =
-        process::run_into(&mut qemu, &surroundings.logs.join("cgroup2.log"), LIMIT, surroundings.interrupt)?;
-    let mut tally = libtest::read(&output).tally;
-    if ended != Ended::Success || tally.passed == 0 || tally.failed > 0 {
-        tally.failed = tally.failed.max(1);
-        show(surroundings, "cgroup2", ended, &output);
-    }
-    Ok(tally)
+    surroundings.tests("cgroup2", &mut qemu, libtest::read)
 }
 
 /// Makes the machine's files.
@@ -115,7 +101,7 @@ fn fill(surroundings: &Surroundings, root: &Path, busybox: &Path) -> anyhow::Res
         |from: &Path, to: &str| fs::copy(from, place(to)?).with_context(|| format!("can't copy {}", from.display()));
     let mut programs = vec![
         (busybox.to_owned(), "/bin/busybox"),
-        (keeper_tests(surroundings)?, "/bin/keeper-tests"),
+        (surroundings.build()?.test("worker/keeper", "keeper")?.path.clone(), "/bin/keeper-tests"),
         (workspace.program("millgrid-worker"), "/usr/local/bin/millgrid-worker"),
     ];
     // The last program came with systemd 255.
@@ -148,15 +134,4 @@ fn fill(surroundings: &Surroundings, root: &Path, busybox: &Path) -> anyhow::Res
         process::output(millgrid.args(words.split(' ')).current_dir(root.join("etc/millgrid")), interrupt)?;
     }
     Ok(())
-}
-
-/// The program of `worker/keeper/tests/keeper.rs`, built if need be.
-fn keeper_tests(surroundings: &Surroundings) -> anyhow::Result<PathBuf> {
-    let mut build = with_tests(surroundings.workspace, "build");
-    let messages = process::output(build.args(["--bins", "--tests", "--message-format=json"]), surroundings.interrupt)?;
-    let program = |message: serde_json::Value| {
-        let is_meant = message["target"]["src_path"].as_str()?.ends_with("worker/keeper/tests/keeper.rs");
-        message["executable"].as_str().filter(|_| is_meant).map(PathBuf::from)
-    };
-    messages.lines().flat_map(serde_json::from_str).find_map(program).context("cargo has built no tests of the keeper")
 }

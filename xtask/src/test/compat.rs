@@ -5,12 +5,9 @@ use std::{
     process::{Command, ExitCode},
 };
 
-use super::{
-    Tally, python,
-    steps::{Surroundings, show},
-};
+use super::{Surroundings, Tally, pytest};
 use crate::{
-    process::{self, Ended, Interrupt},
+    process::{self, Interrupt},
     python::Environment,
     workspace::Workspace,
 };
@@ -18,19 +15,9 @@ use crate::{
 const DIRECTORY: &str = "tests/compat";
 
 /// Compares the built programs and the sources with the committed listing.
-pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    let mut tests = interpreter(surroundings.workspace, surroundings.interrupt)?;
-    tests
-        .args(["-m", "pytest", "-p", "no:cacheprovider", "-q", "--tb=short"])
-        .arg(surroundings.workspace.root.join(DIRECTORY));
-    tests.env("MILLGRID_PROGRAMS", surroundings.workspace.programs());
-    let (ended, output, mut tally) = python::watched(surroundings, "compat", tests)?;
-    tally.add(&python::count(&output));
-    if ended != Ended::Success {
-        tally.failed = tally.failed.max(1);
-        show(surroundings, "compat", ended, &output);
-    }
-    Ok(tally)
+pub(super) fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+    let mut python = interpreter(surroundings.workspace, surroundings.interrupt)?;
+    pytest::run(surroundings, python.current_dir(&surroundings.workspace.root), &["-q", "--tb=short", DIRECTORY])
 }
 
 /// `cargo xtask record-interface`: rewrites the listing from a checkout of a release and its programs.
@@ -46,8 +33,6 @@ pub fn record(
 }
 
 fn interpreter(workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Result<Command> {
-    let environment = Environment::open(&workspace.target.join("xtask/compat"), interrupt)?;
-    let requirements = workspace.root.join(DIRECTORY).join("requirements.txt");
-    process::output(environment.pip(["install", "--requirement"]).arg(requirements), interrupt)?;
-    Ok(environment.command(["-B"]))
+    let requirements = include_str!("../../../tests/compat/requirements.txt");
+    Ok(Environment::with_requirements(workspace, "compat", requirements, interrupt)?.command(["-B"]))
 }

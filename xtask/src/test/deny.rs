@@ -9,11 +9,7 @@ use std::{
 
 use anyhow::ensure;
 
-use super::{
-    Tally,
-    infrastructure::made,
-    steps::{Surroundings, logged, plain, show},
-};
+use super::{Surroundings, Tally};
 use crate::{
     process::{self, Ended},
     python::on_path,
@@ -61,7 +57,7 @@ struct Deny<'a> {
 pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     let program = match program(surroundings) {
         Ok(program) => program,
-        Err(error) => return Tally::skip_outside_ci(error),
+        Err(error) => return Ok(surroundings.skip(error)),
     };
     let (workspace, folder) = (surroundings.workspace, tempfile::tempdir()?);
     let deny = Deny { surroundings, program, metadata: folder.path().join("metadata.json") };
@@ -70,14 +66,18 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     fs::write(&deny.metadata, metadata)?;
 
     let (config, mut checks) = (workspace.root.join("deny.toml"), vec!["licenses", "sources"]);
-    let mut tally = Tally::default();
+    if on_path("git").is_none() {
+        let skipped = surroundings.skip("advisories, because git is not installed");
+        return Ok(skipped + surroundings.check("deny", &mut deny.check(&config, &checks))?);
+    }
+    let mut tally = Tally::EMPTY;
     if deny.fetch(&config, &[])? {
         checks.push("advisories");
     } else {
-        tally.add(&Tally::skip(format!("advisories, because {DATABASE} can't be reached")));
+        tally += surroundings.skip_even_in_ci(format!("advisories, because {DATABASE} can't be reached"));
     }
-    tally.add(&plain(surroundings, "deny", deny.check(&config, &checks))?);
-    tally.add(&deny.planted(&fs::read_to_string(config)?, folder.path())?);
+    tally += surroundings.check("deny", &mut deny.check(&config, &checks))?;
+    tally += deny.planted(&fs::read_to_string(config)?, folder.path())?;
     Ok(tally)
 }
 
@@ -86,10 +86,8 @@ fn program(surroundings: &Surroundings) -> anyhow::Result<PathBuf> {
         let compile = || tools::cargo(surroundings.workspace, "cargo-deny", VERSION, surroundings.interrupt);
         return on_path("cargo-deny").map_or_else(compile, Ok);
     }
-    let folder = surroundings.workspace.target.join("xtask/deny").join(VERSION);
-    let install =
-        format!("micromamba create --quiet --yes --prefix \"$PWD/env\" --channel conda-forge cargo-deny={VERSION}");
-    Ok(made(surroundings, &folder, &install, &[])?.join("env/bin/cargo-deny"))
+    let package = format!("cargo-deny={VERSION}");
+    Ok(tools::conda(surroundings.workspace, "deny", &package, surroundings.interrupt)?.join("bin/cargo-deny"))
 }
 
 impl Deny<'_> {
@@ -103,7 +101,7 @@ impl Deny<'_> {
         }
         let mut fetch = Command::new(&self.program);
         fetch.current_dir(&workspace.root).args(["fetch", "db", "--config"]).arg(config);
-        let (ended, output) = logged(self.surroundings, "deny-database", fetch.envs(environment.iter().copied()))?;
+        let (ended, output) = self.surroundings.logged("deny-database", fetch.envs(environment.iter().copied()))?;
         ensure!(ended == Ended::Success, "the advisories can't be fetched: {output}");
         Ok(true)
     }
@@ -118,7 +116,9 @@ impl Deny<'_> {
 
     /// The same steps with a local database in the place of the real one, one licence less, and no registry.
     fn planted(&self, config: &str, folder: &Path) -> anyhow::Result<Tally> {
-        let database = made(self.surroundings, &folder.join("database"), PLANT, &[])?;
+        let database = folder.join("database");
+        fs::create_dir(&database)?;
+        tools::script(&database, PLANT, &[], self.surroundings.interrupt)?;
         let stricter = config
             .replace("[advisories]\n", &format!("[advisories]\ndb-path = {:?}\n", folder.join("fetched")))
             .replace("\"ISC\",", "")
@@ -128,13 +128,13 @@ impl Deny<'_> {
         let redirect = [("GIT_CONFIG_COUNT", "1"), ("GIT_CONFIG_KEY_0", &key), ("GIT_CONFIG_VALUE_0", DATABASE)];
         ensure!(self.fetch(&config, &redirect)?, "the planted database can't be read");
         let mut check = self.check(&config, &["advisories", "licenses", "sources"]);
-        let (ended, output) = logged(self.surroundings, "deny-planted", &mut check)?;
+        let (ended, output) = self.surroundings.logged("deny-planted", &mut check)?;
         let faults = ["error[vulnerability]: Planted", "error[rejected]", "error[source-not-allowed]"];
         if ended != Ended::Success && faults.iter().all(|fault| output.contains(fault)) {
             return Ok(Tally::PASSED);
         }
-        println!("   a planted fault was not found; expected are {faults:?}");
-        show(self.surroundings, "deny-planted", ended, &output);
+        self.surroundings.say(format!("a planted fault was not found; expected are {faults:?}"));
+        self.surroundings.show("deny-planted", ended, &output);
         Ok(Tally::FAILED)
     }
 }

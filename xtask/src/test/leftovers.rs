@@ -1,14 +1,35 @@
 //! Processes that a test run left behind.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    path::Path,
+    thread,
+    time::{Duration, Instant},
+};
 
 use anyhow::Context;
 use rustix::process::{Pid, Signal, kill_process};
 
+/// The time that a process gets to exit by itself, for example because its parent has ended.
+const GRACE: Duration = Duration::from_secs(2);
+
 /// Kills every process that names a path below `root` in its command line or environment, or works there; each is
 /// described.
 pub fn kill(root: &Path) -> anyhow::Result<Vec<String>> {
-    let mut killed = Vec::new();
+    let start = Instant::now();
+    while !find(root)?.is_empty() && start.elapsed() < GRACE {
+        thread::sleep(Duration::from_millis(50));
+    }
+    let kill = |(pid, command): (Pid, String)| {
+        // The process may have ended by itself by now.
+        let _ = kill_process(pid, Signal::KILL);
+        format!("{} {command}", pid.as_raw_nonzero())
+    };
+    Ok(find(root)?.into_iter().map(kill).collect())
+}
+
+fn find(root: &Path) -> anyhow::Result<Vec<(Pid, String)>> {
+    let mut found = Vec::new();
     for entry in fs::read_dir("/proc").context("can't list the processes")? {
         let entry = entry?;
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse::<i32>().ok()) else { continue };
@@ -23,10 +44,8 @@ pub fn kill(root: &Path) -> anyhow::Result<Vec<String>> {
             continue;
         }
         if let Some(pid) = Pid::from_raw(pid).filter(|pid| *pid != rustix::process::getpid()) {
-            killed.push(format!("{} {command}", pid.as_raw_nonzero()));
-            // The process may have ended by itself by now.
-            let _ = kill_process(pid, Signal::KILL);
+            found.push((pid, command));
         }
     }
-    Ok(killed)
+    Ok(found)
 }

@@ -3,17 +3,7 @@
 //! libtest can't skip a test at run time. A test that lacks a tool or a privilege prints a line that starts with `SKIPPED` and
 //! returns; `--show-output` makes that line visible here.
 
-use super::Tally;
-
-/// The output of one or more test programs.
-pub struct Report {
-    /// The counts. A test that was skipped doesn't count as passed.
-    pub tally: Tally,
-    /// The name of each skipped test, with its reason.
-    pub skipped: Vec<String>,
-    /// The output without the sections about tests that passed.
-    pub rest: String,
-}
+use super::{Tally, surroundings::Report};
 
 /// Where a line stands. `--show-output` prints the heading `successes:` twice: above the outputs, and above the names.
 enum Section {
@@ -23,7 +13,7 @@ enum Section {
 }
 
 /// Adds up the results of all test programs in `output`.
-pub fn read(output: &str) -> Report {
+pub fn read(output: &str, has_succeeded: bool) -> Report {
     let (mut skipped, mut rest) = (Vec::new(), String::new());
     let (mut section, mut test) = (Section::Other, None);
     for line in output.lines() {
@@ -34,7 +24,7 @@ pub fn read(output: &str) -> Report {
             (Section::Outputs, _) => {
                 if let Some(name) = line.strip_prefix("---- ").and_then(|line| line.strip_suffix(" stdout ----")) {
                     test = Some(name);
-                } else if line.starts_with("SKIPPED") || line.starts_with("skipped:") {
+                } else if line.starts_with("SKIPPED") {
                     skipped.extend(test.take().map(|name| format!("{name}: {line}")));
                 }
             }
@@ -43,8 +33,10 @@ pub fn read(output: &str) -> Report {
         }
     }
     let mut tally = count(&rest);
+    tally.passed = tally.passed.saturating_sub(skipped.len() as u64);
     tally.skipped = skipped.len() as u64;
-    tally.passed = tally.passed.saturating_sub(tally.skipped);
+    // A test program may have died before it could count.
+    tally.failed = tally.failed.max(u64::from(!has_succeeded));
     Report { tally, skipped, rest }
 }
 
@@ -77,7 +69,7 @@ test result: ok. 12 passed; 0 failed; 0 ignored; 0 measured; 3 filtered out; fin
 junk
 test result: FAILED. 3 passed; 2 failed; 0 ignored; 0 measured; 0 filtered out; finished in 1.00s
 ";
-        assert_eq!(read(output).tally, Tally { passed: 15, failed: 2, skipped: 0 });
+        assert_eq!(read(output, false).tally, Tally { passed: 15, failed: 2, skipped: 0 });
     }
 
     #[test]
@@ -99,7 +91,7 @@ successes:
 
 test result: ok. 2 passed; 0 failed; 0 ignored; 0 measured; 0 filtered out; finished in 0.10s
 ";
-        let report = read(output);
+        let report = read(output, true);
         assert_eq!(report.tally, Tally { passed: 1, failed: 0, skipped: 1 });
         assert_eq!(report.skipped, ["a: SKIPPED: it needs root"]);
         assert_eq!(report.rest.lines().count(), 1);

@@ -4,7 +4,7 @@ use std::{fs, process::Command};
 
 use anyhow::ensure;
 
-use super::{Tally, steps::Surroundings};
+use super::{Surroundings, Tally};
 use crate::{package, process};
 
 /// The glibc of Ubuntu 22.04 and Debian 12. Programs that are built there must run on Amazon Linux 2023.
@@ -17,7 +17,7 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
 
 /// Checks a whole release.
 pub fn soak(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    if surroundings.selects("release") { check(surroundings, true) } else { Ok(Tally::default()) }
+    if surroundings.selects("release") { check(surroundings, true) } else { Ok(Tally::EMPTY) }
 }
 
 /// One check each for the sums, the bill of materials and glibc, and one for each archive: its programs run, and it has their manual.
@@ -39,11 +39,12 @@ fn check(surroundings: &Surroundings, with_bill: bool) -> anyhow::Result<Tally> 
         package::check_portable(&release)?;
         tally.passed += 1;
     } else {
-        tally.add(&Tally::skip("portability, which needs a build on Debian 12 or Ubuntu 22.04"));
+        tally += surroundings.skip_even_in_ci("portability, which needs a build on Debian 12 or Ubuntu 22.04");
     }
     if !release.files.iter().any(|file| file.ends_with(".deb")) {
-        tally.add(&Tally::skip("the Debian package, because `dpkg-deb` is not installed"));
+        tally += surroundings.skip("the Debian package, because `dpkg-deb` is not installed");
     }
+    ensure!(release.files.iter().any(|file| file.ends_with(".tar.gz")), "the release has no tarball");
     for file in &release.files {
         let prefix = folder.path().join(match file.rsplit('.').next() {
             Some("gz") => call("tar", &["-xzf", file]).map(|_| release.name.as_str())?,

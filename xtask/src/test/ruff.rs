@@ -2,32 +2,29 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use super::{
-    Tally,
-    steps::{Surroundings, plain},
-};
+use super::{Surroundings, Tally};
 use crate::{
     process::{self, Interrupt},
     python::Environment,
     workspace::Workspace,
 };
 
-const TOOLS: [&str; 2] = ["ruff==0.17.5", "mypy==2.4.1"];
+const TOOLS: &str = "ruff==0.17.5\nmypy==2.4.1";
 
-/// The step `python` checks the types in these directories, with the package's dependencies installed.
+/// The step `python-types` checks the types in these directories, with the package's dependencies installed.
 const PACKAGE: [&str; 3] = ["python/src", "python/tests", "python/bench"];
 
 /// Runs `ruff check` and `ruff format --check`, and mypy on the scripts outside the Python package.
-pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    let Surroundings { workspace, interrupt, logs, .. } = surroundings;
+pub(super) fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+    let Surroundings { workspace, interrupt, .. } = surroundings;
     let environment = environment(workspace, interrupt)?;
     let python = |arguments: &str| {
         let mut command = environment.command(["-m"]);
         command.args(arguments.split(' ')).current_dir(&workspace.root);
         command
     };
-    let mut tally = plain(surroundings, "ruff-check", python("ruff check --no-cache"))?;
-    tally.add(&plain(surroundings, "ruff-format", python("ruff format --no-cache --check"))?);
+    let mut tally = surroundings.check("ruff-check", &mut python("ruff check --no-cache"))?;
+    tally += surroundings.check("ruff-format", &mut python("ruff format --no-cache --check"))?;
 
     // Scripts import their neighbours by name, so each directory is checked apart.
     let files = process::output(&mut python("ruff check --no-cache --show-files"), interrupt)?;
@@ -39,15 +36,16 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     }
     for (index, files) in directories.values().enumerate() {
         let mut mypy = python("mypy --check-untyped-defs --ignore-missing-imports --follow-imports=silent");
-        mypy.arg("--disable-error-code=import-untyped").arg("--cache-dir").arg(logs.join("mypy")).args(files);
-        tally.add(&plain(surroundings, &format!("mypy-{index}"), mypy)?);
+        mypy.arg("--disable-error-code=import-untyped")
+            .arg("--cache-dir")
+            .arg(workspace.cache("ruff/mypy"))
+            .args(files);
+        tally += surroundings.check(&format!("mypy-{index}"), &mut mypy)?;
     }
     Ok(tally)
 }
 
 /// An environment with the pinned tools.
 pub fn environment(workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Result<Environment> {
-    let environment = Environment::open(&workspace.target.join("xtask/ruff"), interrupt)?;
-    process::output(environment.pip(["install"]).args(TOOLS), interrupt)?;
-    Ok(environment)
+    Environment::with_requirements(workspace, "ruff", TOOLS, interrupt)
 }

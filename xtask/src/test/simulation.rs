@@ -1,18 +1,40 @@
 //! The simulation: seeds with faults, and the bugs that are planted to show that it finds bugs.
 
-use std::{process::Command, thread};
+use std::{fs, process::Command};
 
-use super::{Tally, steps::Surroundings};
-use crate::process;
+use anyhow::{Context, ensure};
+
+use super::{Surroundings, Tally, schedule::two_at_a_time};
+use crate::{
+    process::{self, Interrupt},
+    workspace::Workspace,
+};
+
+/// The page whose table pairs invariants with planted bugs.
+const MANUAL: &str = "docs/design/testing.md";
 
 /// Simulated minutes without a planted bug: some ten seconds, with seeds of every kind among them.
 const MINUTES: &str = "40";
 
-/// Simulators that look for planted bugs at one time.
-const AT_ONCE: usize = 2;
+/// The figures that must be positive after these minutes: an invariant holds trivially if nothing exercises it.
+const EXERCISED: [&str; 13] = [
+    "faults",
+    "acknowledged",
+    "ends",
+    "fenced",
+    "reads checked",
+    "digests equal",
+    "minutes fair",
+    "jobs moved",
+    "replaced",
+    "events sent",
+    "multi-node grants",
+    "evictions",
+    "slots run",
+];
 
 /// The simulated minutes within which each planted bug must be found.
-pub const PLANTED_MINUTES: &str = "600";
+const PLANTED_MINUTES: &str = "600";
 
 /// The planted bugs that CI looks for, one of each part that is simulated. `soak` looks for all.
 const PLANTS_IN_CI: [&str; 7] = [
@@ -33,76 +55,118 @@ const SCENARIOS: [(&str, [&str; 2], [&str; 2]); 4] = [
     ("wrong-clock", ["--seeds", "1"], ["--seeds", "10"]),
 ];
 
-/// Checks the invariants, that a seed repeats, and that some planted bugs are found.
-pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    let mut tally = Tally::default();
-    let (code, output) = simulate(surroundings, &["--minutes", MINUTES])?;
-    tally.add(&check("every invariant holds", code == Some(0), &output));
-    println!("   {}", output.lines().last().unwrap_or_default());
-    tally.add(&check("shares of saturated queues were compared", !output.contains(" 0 minutes fair"), &output));
-    let is_used = |figure: &&str| !output.contains(&format!(" 0 {figure}"));
-    let features = ["multi-node grants", "evictions", "slots run"];
-    tally.add(&check(
-        "multi-node jobs, evictions and schedules were among the work",
-        features.iter().all(is_used),
-        &output,
-    ));
-    for (name, length, _) in SCENARIOS {
-        tally.add(&play(surroundings, name, length)?);
+/// The built simulator.
+pub struct Simulator<'a> {
+    /// The repository.
+    pub workspace: &'a Workspace,
+    /// Whether to stop.
+    pub interrupt: &'a Interrupt,
+}
+
+impl Simulator<'_> {
+    /// Runs the simulator, which must exit with `code`, and returns its output.
+    pub fn run(&self, arguments: &[&str], code: i32) -> anyhow::Result<String> {
+        let run = process::capture(Command::new(self.workspace.program("simulation")).args(arguments), self.interrupt)?;
+        let command = format!("cargo xtask simulate {}", arguments.join(" "));
+        ensure!(run.code == Some(code), "`{command}` didn't exit with {code}\n{}{}", run.stdout, run.stderr);
+        Ok(run.stdout)
     }
+
+    /// The names of all bugs that can be planted.
+    pub fn plants(&self) -> anyhow::Result<Vec<String>> {
+        let list = self.run(&["--plant", "list"], 0)?;
+        ensure!(!list.is_empty(), "the simulator lists no planted bug");
+        Ok(list.lines().map(str::to_owned).collect())
+    }
+
+    /// Plants a bug, which must break an invariant that the manual pairs it with. Returns that invariant.
+    pub fn find(&self, plant: &str) -> anyhow::Result<String> {
+        let manual = fs::read_to_string(self.workspace.root.join(MANUAL))?;
+        let paired = invariants(&manual, plant);
+        ensure!(!paired.is_empty(), "{MANUAL} pairs `{plant}` with no invariant");
+        let output = self.run(&["--plant", plant, "--until", &paired.join(","), "--minutes", PLANTED_MINUTES], 1)?;
+        let mut broken = output.lines().filter_map(|line| Some(line.strip_prefix("violated ")?.split_once(':')?.0));
+        let found = broken.find(|invariant| paired.contains(invariant)).map(str::to_owned);
+        found.with_context(|| format!("`{plant}` broke none of {paired:?}\n{output}"))
+    }
+}
+
+/// Checks the invariants, that a seed repeats, and that some planted bugs are found.
+pub(super) fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+    let mut tally = check(surroundings, "random seeds", |simulator| {
+        let figures = simulator.run(&["--minutes", MINUTES], 0)?;
+        for name in EXERCISED {
+            ensure!(figure(&figures, name) > Some(0), "the figure `{name}` is zero or missing\n{figures}");
+        }
+        Ok(figures)
+    });
     // In this seed, node 0 finishes a job before the other node has started.
-    let (code, output) = simulate(surroundings, &["--seed", "21", "--twice"])?;
-    tally.add(&check("the same seed has the same history", code == Some(0), &output));
-    tally.add(&find(surroundings, &PLANTS_IN_CI)?);
-    Ok(tally)
+    tally += check(surroundings, "one seed twice", |simulator| holds(simulator, &["--seed", "21", "--twice"]));
+    tally += two_at_a_time(SCENARIOS.into_iter(), |(name, length, _)| Ok(play(surroundings, name, length)))?;
+    Ok(tally + two_at_a_time(PLANTS_IN_CI.into_iter(), |plant| Ok(find(surroundings, plant)))?)
 }
 
 /// Plays the scenarios at full length, and checks that every planted bug is found: a simulator that misses one proves nothing.
-pub fn soak(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    let list = simulate(surroundings, &["--plant", "list"])?.1;
-    let is_selected = |plant: &&str| surroundings.selects(&format!("planted {plant}"));
-    let mut tally = find(surroundings, &list.lines().filter(is_selected).collect::<Vec<_>>())?;
-    for (name, _, length) in
-        SCENARIOS.into_iter().filter(|(name, ..)| surroundings.selects(&format!("scenario {name}")))
-    {
-        tally.add(&play(surroundings, name, length)?);
+pub(super) fn soak(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+    let plants = Simulator { workspace: surroundings.workspace, interrupt: surroundings.interrupt }.plants()?;
+    let tally = two_at_a_time(plants.iter(), |plant| Ok(find(surroundings, plant)))?;
+    Ok(tally + two_at_a_time(SCENARIOS.into_iter(), |(name, _, length)| Ok(play(surroundings, name, length)))?)
+}
+
+fn play(surroundings: &Surroundings, name: &str, [flag, count]: [&str; 2]) -> Tally {
+    check(surroundings, &format!("scenario {name}"), |simulator| holds(simulator, &["--scenario", name, flag, count]))
+}
+
+fn find(surroundings: &Surroundings, plant: &str) -> Tally {
+    check(surroundings, &format!("planted {plant}"), |simulator| Ok(format!("breaks {}", simulator.find(plant)?)))
+}
+
+fn holds(simulator: &Simulator, arguments: &[&str]) -> anyhow::Result<String> {
+    simulator.run(arguments, 0).map(|_| "holds".to_owned())
+}
+
+fn check(surroundings: &Surroundings, name: &str, run: impl FnOnce(&Simulator) -> anyhow::Result<String>) -> Tally {
+    if !surroundings.selects(name) {
+        return Tally::EMPTY;
     }
-    Ok(tally)
+    let (tally, text) = match run(&Simulator { workspace: surroundings.workspace, interrupt: surroundings.interrupt }) {
+        Ok(result) => (Tally::PASSED, result),
+        Err(error) => (Tally::FAILED, format!("FAILED: {error:#}")),
+    };
+    surroundings.say(format!("{name}: {text}"));
+    tally
 }
 
-fn play(surroundings: &Surroundings, name: &str, [flag, count]: [&str; 2]) -> anyhow::Result<Tally> {
-    let (code, output) = simulate(surroundings, &["--scenario", name, flag, count])?;
-    Ok(check(&format!("the scenario `{name}` holds with {flag} {count}"), code == Some(0), &output))
+/// The first cells of the table rows whose last cell names the planted bug.
+fn invariants<'a>(manual: &'a str, plant: &str) -> Vec<&'a str> {
+    let paired = |row: &'a str| match row.split('|').collect::<Vec<_>>()[..] {
+        ["", name, _, plants, ""] if plants.contains(&format!("`{plant}`")) => Some(name.trim()),
+        _ => None,
+    };
+    manual.lines().filter_map(paired).collect()
 }
 
-fn find(surroundings: &Surroundings, plants: &[&str]) -> anyhow::Result<Tally> {
-    let mut tally = Tally::default();
-    for plants in plants.chunks(AT_ONCE) {
-        let ended = thread::scope(|scope| {
-            let search = |plant| move || simulate(surroundings, &["--plant", plant, "--minutes", PLANTED_MINUTES]);
-            let runs: Vec<_> = plants.iter().map(|plant| scope.spawn(search(*plant))).collect();
-            runs.into_iter().map(|run| run.join().expect("it doesn't panic")).collect::<Vec<_>>()
-        });
-        for (plant, ended) in plants.iter().zip(ended) {
-            let (code, output) = ended?;
-            tally.add(&check(&format!("`{plant}` is found"), code == Some(1), &output));
-        }
+/// The number before `name` in the simulator's line of figures.
+fn figure(figures: &str, name: &str) -> Option<u64> {
+    let mut parts = figures.split([',', ';']).filter_map(|part| part.trim().split_once(' '));
+    parts.find_map(|(number, words)| number.parse().ok().filter(|_| words.starts_with(name)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_figure_is_a_number_or_missing() {
+        let figures = "3 seeds, 12 faults of 1 kinds (pause 12); 0 minutes fair; 10 evictions, 7 slots run\n";
+        let found = ["faults", "minutes fair", "evictions", "slots run", "grants"].map(|name| figure(figures, name));
+        assert_eq!(found, [Some(12), Some(0), Some(10), Some(7), None]);
     }
-    Ok(tally)
-}
 
-/// The simulator's exit code and output.
-fn simulate(surroundings: &Surroundings, arguments: &[&str]) -> anyhow::Result<(Option<i32>, String)> {
-    let mut command = Command::new(surroundings.workspace.program("simulation"));
-    let captured = process::capture(command.args(arguments), surroundings.interrupt)?;
-    Ok((captured.code, captured.stdout + &captured.stderr))
-}
-
-fn check(what: &str, holds: bool, output: &str) -> Tally {
-    println!("   {what}: {}", if holds { "yes" } else { "NO" });
-    if holds {
-        return Tally::PASSED;
+    #[test]
+    fn a_planted_bug_is_paired_with_the_rows_that_name_it() {
+        let manual = "| I1 | Text | `a`, `a-b` |\n| I2 | About `a` | `a-b` |\n| I3 | Text | `a` |\nAbout `a`";
+        assert_eq!(invariants(manual, "a"), ["I1", "I3"]);
+        assert!(invariants(manual, "b").is_empty());
     }
-    output.lines().for_each(|line| println!("   | {line}"));
-    Tally::FAILED
 }

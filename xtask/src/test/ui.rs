@@ -1,57 +1,66 @@
 //! The dashboard's page: lints, types, its committed build, and tests in Chromium against a real grid.
 
-use std::{collections::BTreeMap, ffi::OsString, fs, path::Path, thread};
+use std::{collections::BTreeMap, ffi::OsString, fs, path::Path};
 
 use anyhow::Context;
 use serde_json::Value;
 
-use super::{
-    Tally, leftovers,
-    steps::{Surroundings, logged, plain, show},
-};
+use super::{Surroundings, Tally, surroundings::Report};
 use crate::{
-    process::{self, Ended},
-    tools,
+    process, tools,
     ui::{self, npm},
 };
 
-/// Runs all checks of the page.
+/// The Debian packages that [`run`] needs.
+pub const PACKAGES: &[(&str, &str)] = &[("chromium", "chromium")];
+
+/// Runs the tests in Chromium.
 pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    let Surroundings { workspace, interrupt, .. } = surroundings;
-    if let Err(error) = ui::check_node(interrupt) {
-        return Tally::skip_outside_ci(error);
+    let Surroundings { workspace, interrupt, logs, filter, .. } = surroundings;
+    if let Err(error) = ui::check_node(interrupt).and_then(|()| tools::apt(PACKAGES, interrupt)) {
+        return Ok(surroundings.skip(error));
     }
-    // Installing Chromium takes as long as the checks that don't need it.
-    let (chromium, tally) = thread::scope(|scope| {
-        let chromium = scope.spawn(|| tools::apt(&[("chromium", "chromium")], interrupt));
-        let tally = ui::install(workspace, interrupt).and_then(|()| check_sources(surroundings));
-        (chromium.join().expect("installing doesn't panic"), tally)
-    });
-    let mut tally = tally?;
-    tally.add(&match chromium {
-        Ok(()) => browser_tests(surroundings)?,
-        Err(error) => Tally::skip_outside_ci(error)?,
-    });
-    Ok(tally)
+    ui::install(workspace, interrupt)?;
+    let report = tempfile::NamedTempFile::new_in(logs)?;
+    let mut playwright = npm(workspace, &["test", "--", "--reporter=list,json"]);
+    playwright.args(filter.map(|filter| format!("--grep={filter}")));
+    playwright.env("MILLGRID_PROGRAM", workspace.program("millgrid")).env("PLAYWRIGHT_JSON_OUTPUT_FILE", report.path());
+    surroundings.tests("ui", &mut playwright, |output, has_succeeded| {
+        // Without a report, Playwright died before it could count.
+        let report: Value = serde_json::from_slice(&fs::read(&report).unwrap_or_default()).unwrap_or_default();
+        let count = |name: &str| report["stats"][name].as_u64().unwrap_or_default();
+        // A filter that selects nothing may be meant for another step.
+        let has_run_nothing =
+            report["errors"][0]["message"].as_str().is_some_and(|text| text.contains("No tests found"));
+        let failed = (count("unexpected") + count("flaky")).max(u64::from(!has_succeeded && !has_run_nothing));
+        let tally = Tally { passed: count("expected"), failed, skipped: count("skipped") };
+        Report { tally, skipped: Vec::new(), rest: output.to_owned() }
+    })
 }
 
-fn check_sources(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+/// Checks the page's committed build, its types and its lints.
+pub fn check_sources(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+    if let Err(error) = ui::check_node(surroundings.interrupt) {
+        return Ok(surroundings.skip(error));
+    }
+    ui::install(surroundings.workspace, surroundings.interrupt)?;
     // The build generates the types that the other checks need.
     let mut tally = check_build(surroundings)?;
     for script in ["types", "lint"] {
-        tally.add(&plain(surroundings, &format!("ui-{script}"), npm(surroundings.workspace, &["run", script]))?);
+        tally += surroundings.check(&format!("ui-{script}"), &mut npm(surroundings.workspace, &["run", script]))?;
     }
     Ok(tally)
 }
 
 /// A fresh build equals the committed one, byte for byte.
-fn check_build(Surroundings { workspace, interrupt, logs, .. }: &Surroundings) -> anyhow::Result<Tally> {
+fn check_build(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+    let Surroundings { workspace, interrupt, logs, .. } = surroundings;
     let fresh = tempfile::tempdir_in(logs)?;
     process::output(npm(workspace, &["run", "build", "--", "--outDir"]).arg(fresh.path()), interrupt)?;
     if files(fresh.path())? == files(&workspace.root.join(ui::DIST))? {
         return Ok(Tally::PASSED);
     }
-    println!("   {} is not what its sources build; run `cargo xtask ui` and commit the result", ui::DIST);
+    surroundings.say(format!("{} is not what its sources build; run `cargo xtask ui` and commit the result", ui::DIST));
     Ok(Tally::FAILED)
 }
 
@@ -63,30 +72,4 @@ fn files(directory: &Path) -> anyhow::Result<BTreeMap<OsString, Vec<u8>>> {
         files.insert(entry.file_name(), content);
     }
     Ok(files)
-}
-
-fn browser_tests(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    let root = tempfile::Builder::new().prefix("millgrid-ui-").tempdir()?;
-    let report = root.path().join("report.json");
-    let mut playwright = npm(surroundings.workspace, &["test", "--", "--reporter=list,json", "--pass-with-no-tests"]);
-    playwright.args(surroundings.filter.map(|filter| format!("--grep={filter}")));
-    playwright.env("MILLGRID_PROGRAM", surroundings.workspace.program("millgrid"));
-    playwright.env("TMPDIR", root.path()).env("PLAYWRIGHT_JSON_OUTPUT_FILE", &report);
-    let ran = logged(surroundings, "ui", &mut playwright);
-    let left = leftovers::kill(root.path())?;
-    let (ended, output) = ran?;
-
-    // Without a report, Playwright died before it could count.
-    let report: Value = fs::read(report).ok().and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
-    let count = |name: &str| report["stats"][name].as_u64().unwrap_or_default();
-    let mut tally = Tally { passed: count("expected"), failed: count("unexpected"), skipped: count("skipped") };
-    if ended != Ended::Success {
-        tally.failed = tally.failed.max(1);
-        show(surroundings, "ui", ended, &output);
-    }
-    for process in &left {
-        println!("   left behind, and killed: {process}");
-    }
-    tally.failed += u64::from(!left.is_empty());
-    Ok(tally)
 }

@@ -6,9 +6,14 @@ use crate::workspace::Workspace;
 /// Crates whose features are others for tests than for programs: they, and whatever builds on them, are compiled twice.
 pub fn unshared(workspace: &Workspace) -> anyhow::Result<Vec<Broken>> {
     let of = |edges: &str| {
-        let format = ["--prefix", "none", "--no-dedupe", "--format", "{p} {f}"];
+        let format = ["--prefix", "none", "--format", "{p} {f}"];
         let tree = workspace.output(&[&["tree", "--locked", "--workspace", "--edges", edges][..], &format].concat())?;
-        anyhow::Ok(tree.lines().map(str::to_owned).collect::<std::collections::BTreeSet<String>>())
+        // Cargo marks a crate that it has listed before.
+        anyhow::Ok(
+            tree.lines()
+                .map(|line| line.trim_end_matches(" (*)").to_owned())
+                .collect::<std::collections::BTreeSet<String>>(),
+        )
     };
     let (programs, tests) = (of("normal,build")?, of("normal,build,dev")?);
     let name = |line: &str| line.split(" v").next().unwrap_or_default().to_owned();

@@ -7,6 +7,8 @@ use super::{Broken, Source};
 
 const CORE: &str = "coordinator/core/src/";
 const CLI: &str = "cli/src/";
+/// The directories that this module checks.
+pub const DIRECTORIES: [&str; 2] = [CORE, CLI];
 
 /// The top layer of the CLI, with `lib.rs`.
 const CLI_TOP: [&str; 3] = ["commands", "slurm", "dev"];

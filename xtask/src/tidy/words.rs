@@ -13,7 +13,11 @@ const PURE: [Pure; 6] = [
     // The log and the snapshot store are the only ones here that know files.
     Pure {
         folder: "coordinator/replication/src/",
-        files: &["coordinator/replication/src/directory", "coordinator/replication/src/volume/file"],
+        files: &[
+            "coordinator/replication/src/directory",
+            "coordinator/replication/src/snapshots",
+            "coordinator/replication/src/volume/file",
+        ],
         floats: &["coordinator/replication/src/"],
     },
     Pure { folder: "coordinator/core/src/", files: &[], floats: &["coordinator/core/src/"] },
@@ -64,10 +68,15 @@ const IMPURE: [(&str, &str); 18] = [
 
 const FLOATS: [&str; 2] = ["f32", "f64"];
 
+/// The directories that [`impure`] checks.
+pub fn directories() -> impl Iterator<Item = &'static str> {
+    PURE.iter().map(|pure| pure.folder)
+}
+
 /// The uses of forbidden words in pure crates.
 pub fn impure(sources: &[Source]) -> Vec<Broken> {
     let mut broken = Vec::new();
-    for source in sources.iter().filter(|source| source.path.ends_with(".rs")) {
+    for source in sources.iter().filter(|source| source.path.ends_with(".rs") && !source.path.ends_with("/tests.rs")) {
         let Some(pure) = PURE.iter().find(|pure| source.path.starts_with(pure.folder)) else { continue };
         let is_in = |places: &[&str]| places.iter().any(|place| source.path.starts_with(place));
         for (number, line) in product_lines(&source.text) {
@@ -76,7 +85,9 @@ pub fn impure(sources: &[Source]) -> Vec<Broken> {
                 broken.push(Broken { place, problem: format!("`{word}` in a pure crate: {why}") });
             };
             if !is_in(pure.files) {
-                for (word, why) in IMPURE.into_iter().filter(|(word, _)| has_word(line, word)) {
+                for (word, why) in
+                    IMPURE.into_iter().filter(|(word, _)| has_word(line, word) || uses_module(line, word))
+                {
                     report(word, why);
                 }
             }
@@ -90,14 +101,8 @@ pub fn impure(sources: &[Source]) -> Vec<Broken> {
     broken
 }
 
-/// The word is written in two halves, since this file is checked as well.
-const KILLED_PROCESS: &str = concat!("#[ig", "nore = \"the process that other tests kill\"]");
-
-/// Words that stand where they do for a reason.
-const EXCUSED: [(&str, &str); 1] = [
-    // This test is the process that the other tests start and kill, and does nothing by itself.
-    ("cli/dev-s3/tests/endpoint/main.rs", KILLED_PROCESS),
-];
+/// Marks the entry point of a test's child process. It is written in two halves, since this file is checked as well.
+const HELPER_PROCESS: &str = concat!("#[ig", "nore = \"helper process\"]");
 
 /// Notes to oneself and tests that don't run.
 pub fn unfinished(sources: &[Source]) -> Vec<Broken> {
@@ -106,7 +111,7 @@ pub fn unfinished(sources: &[Source]) -> Vec<Broken> {
     let mut broken = Vec::new();
     for source in sources {
         for (index, line) in source.text.lines().enumerate() {
-            if EXCUSED.contains(&(source.path.as_str(), line)) {
+            if line.contains(HELPER_PROCESS) {
                 continue;
             }
             for word in words.into_iter().filter(|word| has_word(line, word)) {
@@ -120,8 +125,14 @@ pub fn unfinished(sources: &[Source]) -> Vec<Broken> {
 
 /// Lines with their numbers, without comments and without the tests at the end of a file.
 fn product_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    let lines = text.lines().enumerate().take_while(|(_, line)| line.trim() != "#[cfg(test)]");
+    let lines = text.lines().enumerate().take_while(|(_, line)| !line.starts_with("mod tests {"));
     lines.map(|(index, line)| (index + 1, line.split("//").next().unwrap_or_default()))
+}
+
+/// Whether a path begins with a module of `std`, as it does in and after `use std::{fs::File, thread}`.
+fn uses_module(line: &str, module: &str) -> bool {
+    let paths = line.split(|c: char| !c.is_alphanumeric() && c != '_' && c != ':');
+    paths.filter_map(|path| path.split_once("::")).any(|(first, _)| module.strip_prefix("std::") == Some(first))
 }
 
 /// Whether the word stands alone there.
@@ -157,6 +168,12 @@ mod tests {
             "fn weight() -> f64 {\n",
             &["coordinator/scheduler/src/apply.rs:1"],
         );
+    }
+
+    #[test]
+    fn code_after_a_test_import_and_grouped_imports_are_checked() {
+        let text = "#[cfg(test)]\nmod tests;\nuse std::{fs::File, thread};\nthread::yield_now();\n";
+        check("worker/core/src/lib.rs", text, &["worker/core/src/lib.rs:3", "worker/core/src/lib.rs:4"]);
     }
 
     #[test]

@@ -9,7 +9,7 @@ mod refusals;
 mod uploads;
 
 #[tokio::test]
-#[ignore = "the process that other tests kill"]
+#[ignore = "helper process"]
 async fn serve_until_killed() {
     harness::serve_root_of_parent().await;
 }

@@ -3,7 +3,8 @@
 mod admission;
 mod ends;
 
-use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
+use core::net::IpAddr;
+use std::{collections::BTreeSet, sync::Arc};
 
 use proto::{
     internal::{GrantGang, GrantRun, OrdinalRange, ReserveGang},

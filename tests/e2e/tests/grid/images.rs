@@ -11,7 +11,7 @@ use serde_json::json;
 use crate::{SOON, access::User};
 use making::{CREDENTIALS, Layout, PROGRAMS, Registry};
 
-const REGISTRY: &str = "image-tools/usr/bin/docker-registry";
+const REGISTRY: &str = "docker-registry/usr/bin/docker-registry";
 
 /// A path in the cache of `xtask`; reports a skip if it is missing.
 fn fetched(name: &str) -> Option<PathBuf> {
@@ -263,7 +263,7 @@ fn debian_is_pulled_once_from_a_private_registry_and_for_its_owner_alone() {
     let second = registry.push(&layout, &layout.image(&[&base, &top], json!({ "User": "nobody" })), "2");
     fs::write(grid.state().join("secrets/lab"), CREDENTIALS).unwrap();
     let secret = ["--image-secret", "file:lab"];
-    let script = "dpkg -s bash; perl -e 1; test -e /etc/debian_version -a ! -u /bin/su; ! env | grep hunter2";
+    let script = "set -e; dpkg -s bash; perl -e 1; test -e /etc/debian_version -a ! -u /bin/su; ! env | grep hunter2";
     let id =
         grid.submit_shell(&[&["--image", &first, "--array", "1-8", "--cpus", "0.5"], &secret[..]].concat(), script);
     grid.wait_for_state(id, "succeeded", 4 * SOON);

@@ -6,7 +6,7 @@ use proto::v1::{
 use tokio::{net::TcpStream, time::timeout};
 use tonic::Request;
 
-use crate::{
+use super::{
     ANSWERED,
     parties::{Attacker, Victim},
 };

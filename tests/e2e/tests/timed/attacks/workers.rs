@@ -15,7 +15,7 @@ use tokio::{
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Streaming};
 
-use crate::{
+use super::{
     ANSWERED, answered,
     parties::{Attacker, Victim},
 };

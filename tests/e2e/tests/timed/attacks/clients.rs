@@ -10,7 +10,7 @@ use proto::v1::{
 };
 use tonic::Code;
 
-use crate::{
+use super::{
     answered,
     parties::{Attacker, Victim},
 };

@@ -1,6 +1,5 @@
 //! Attacks with one ordinary client's certificate and one worker's: whatever is sent, the next submit of another user is
 //! answered within a second, and her running task lives.
-#![allow(clippy::unwrap_used)]
 
 mod clients;
 mod parties;
@@ -9,10 +8,11 @@ mod workers;
 
 use std::time::Duration;
 
-use e2e::{Grid, Options};
+use e2e::Options;
 use tonic::{Code, Response, Status};
 
 use self::parties::{Attacker, Victim};
+use crate::start_alone;
 
 /// The timeout for any answer to a request.
 const ANSWERED: Duration = Duration::from_secs(10);
@@ -32,7 +32,7 @@ fn answered<T>(what: &str, call: impl Future<Output = Result<Response<T>, Status
 
 #[test]
 fn nobody_is_held_up_by_what_one_certificate_can_send() {
-    let grid = Grid::start_alone(Options { workers: 2, cpus: 4, ..Options::default() });
+    let (_turn, grid) = start_alone(Options { workers: 2, cpus: 4, ..Options::default() });
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async {
         let victim = Victim::new(&grid).await;

@@ -56,7 +56,7 @@ impl Victim {
         let job = submit(&client, &words).await.id;
         let endpoint = grid.variable("MILLGRID_ENDPOINT").split(',').next().unwrap().replace("https://", "");
         let victim = Self { grid: client, job, door, endpoint };
-        let until = Instant::now() + crate::ANSWERED;
+        let until = Instant::now() + super::ANSWERED;
         while !victim.runs().await {
             assert!(Instant::now() < until, "her task doesn't start");
             sleep(Duration::from_millis(50)).await;
@@ -91,7 +91,7 @@ impl Victim {
     /// Lets the victim's task end, and checks that its log is intact.
     pub async fn ends_well(self) {
         fs::write(&self.door, "").unwrap();
-        let until = Instant::now() + crate::ANSWERED;
+        let until = Instant::now() + super::ANSWERED;
         let request = GetJobRequest { job_id: self.job, last: false };
         while self.grid.jobs().get(request).await.unwrap().state() != JobState::Succeeded {
             assert!(Instant::now() < until, "her task doesn't end");

@@ -1,0 +1,53 @@
+//! The tests of whole grids in `tests/e2e`.
+
+use std::{env, path::PathBuf, process::Command};
+
+use super::{Surroundings, Tally, build::TestProgram, libtest, python};
+use crate::{python::Environment, tools};
+
+const DIRECTORY: &str = "tests/e2e";
+
+/// The version of uv that builds the tests' Python environments: that of `packer/requirements.txt`.
+const UV: &str = "uv==0.13.15";
+
+/// Tests wait more than they work, but a grid is nine processes: more at once would time out on two cores.
+const TESTS_AT_ONCE: usize = 7;
+
+/// Whether one of this module's steps runs the program.
+pub fn runs(test: &TestProgram) -> bool {
+    test.directory.ends_with(DIRECTORY) && ["grid", "timed", "soak"].contains(&test.name.as_str())
+}
+
+/// Runs the tests that can share the machine.
+pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+    let Surroundings { workspace, interrupt, .. } = surroundings;
+    if surroundings.optional(tools::debian_root(workspace, interrupt)).is_some() {
+        surroundings.optional(tools::unpack(workspace, "docker-registry", interrupt));
+    }
+    surroundings.tests("e2e", &mut command(surroundings, "grid", TESTS_AT_ONCE)?, libtest::read)
+}
+
+/// Runs the tests that measure times.
+pub fn timed(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+    surroundings.tests("timed", &mut command(surroundings, "timed", 1)?, libtest::read)
+}
+
+/// Runs the slow and heavy tests.
+pub fn soak(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+    let mut soak = command(surroundings, "soak", 2)?;
+    soak.env("MILLGRID_TEST_TOIL_PYTHON", python_tool(surroundings, "toil", "toil==9.6.0")?.join("python"));
+    surroundings.tests("e2e", soak.envs(python::torch(surroundings)), libtest::read)
+}
+
+fn command(surroundings: &Surroundings, program: &str, threads: usize) -> anyhow::Result<Command> {
+    let mut command = surroundings.build()?.test(DIRECTORY, program)?.command(surroundings.filter);
+    let (path, uv) = (env::var_os("PATH").unwrap_or_default(), python_tool(surroundings, "uv", UV)?);
+    command.arg(format!("--test-threads={threads}")).env("PATH", env::join_paths(env::split_paths(&path).chain([uv]))?);
+    Ok(command)
+}
+
+/// Installs a package from PyPI into an environment of its own, and returns the directory of its programs.
+fn python_tool(surroundings: &Surroundings, name: &str, requirement: &str) -> anyhow::Result<PathBuf> {
+    Environment::with_requirements(surroundings.workspace, name, requirement, surroundings.interrupt)?;
+    Ok(surroundings.workspace.cache(name).join("bin"))
+}

@@ -1,0 +1,111 @@
+//! Runs steps in their lanes, so that those that compute use the time in which the others wait.
+
+use std::{fs, process::ExitCode, sync::Mutex, thread, time::Instant};
+
+use anyhow::Context;
+
+use super::{
+    Surroundings, Tally,
+    build::Build,
+    seconds,
+    steps::{Lane, Step},
+};
+use crate::{process::Interrupt, tools, workspace::Workspace};
+
+/// The nice value of the background lane.
+const LOWEST_PRIORITY: i32 = 19;
+
+/// Builds if a step needs it, runs the steps and prints their sum. `command` names the directory of the logs.
+pub fn run(
+    workspace: &Workspace,
+    interrupt: &Interrupt,
+    command: &str,
+    steps: &[&Step],
+    filter: Option<&str>,
+) -> anyhow::Result<ExitCode> {
+    let (start, logs) = (Instant::now(), workspace.cache("logs").join(command));
+    fs::create_dir_all(&logs).with_context(|| format!("can't create {}", logs.display()))?;
+    let surroundings = Surroundings { workspace, interrupt, step: "build", logs: &logs, filter, build: None };
+    let run_lane = |lane: Lane, build: Option<&Build>| -> Vec<(&str, Tally)> {
+        let steps = steps.iter().filter(|step| step.lane == lane && interrupt.check().is_ok());
+        steps
+            .map(|step| (step.name, run_step(step, &Surroundings { step: step.name, build, ..surroundings })))
+            .collect()
+    };
+
+    let sources = || {
+        let results = run_lane(Lane::Sources, None);
+        let packages: Vec<_> = steps.iter().flat_map(|step| step.packages).copied().collect();
+        Surroundings { step: "tools", ..surroundings }.optional(tools::apt(&packages, interrupt));
+        results
+    };
+    let needs_build = steps.iter().any(|step| step.lane != Lane::Sources);
+    let (build, mut results) = both(|| needs_build.then(|| Build::run(&surroundings)), sources);
+    match build {
+        None => {}
+        // The programs of an earlier build may still be there, and their tests would prove nothing.
+        Some(Err(error)) => {
+            surroundings.say(format!("error: {error:#}; the steps that need the programs don't run"));
+            results.push(("build", Tally::FAILED));
+        }
+        Some(Ok(build)) => {
+            let background = || {
+                // On Linux this affects only the calling thread and its children. The steps work without it too.
+                let _ = rustix::process::setpriority_process(None, LOWEST_PRIORITY);
+                run_lane(Lane::Background, Some(&build))
+            };
+            let (foreground, background) = both(|| run_lane(Lane::Foreground, Some(&build)), background);
+            results.extend([foreground, background, run_lane(Lane::Alone, Some(&build))].concat());
+        }
+    }
+    interrupt.check()?;
+
+    println!("all steps in {}", seconds(start.elapsed()));
+    let failed: Vec<&str> = results.iter().filter(|(_, tally)| tally.failed > 0).map(|(name, _)| *name).collect();
+    let total: Tally = results.iter().map(|(_, tally)| *tally).sum();
+    if !failed.is_empty() {
+        println!("failed steps: {}", failed.join(", "));
+    } else if let (Tally::EMPTY, Some(filter)) = (total, filter) {
+        println!("no test of these steps has `{filter}` in its name");
+    }
+    println!("{total}");
+    Ok(if total.failed == 0 && total.passed > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn run_step(step: &Step, surroundings: &Surroundings) -> Tally {
+    surroundings.say("started");
+    let start = Instant::now();
+    let tally = match (step.run)(surroundings) {
+        Ok(Tally::EMPTY) if surroundings.filter.is_none() => {
+            surroundings.say("error: the step checked nothing");
+            Tally::FAILED
+        }
+        Ok(tally) => tally,
+        Err(error) => {
+            surroundings.say(format!("error: {error:#}"));
+            Tally::FAILED
+        }
+    };
+    surroundings.say(format!("{tally} in {}", seconds(start.elapsed())));
+    tally
+}
+
+/// Runs `first` on this thread and `second` on a new one.
+pub fn both<A, B: Send>(first: impl FnOnce() -> A, second: impl FnOnce() -> B + Send) -> (A, B) {
+    thread::scope(|scope| {
+        let second = scope.spawn(second);
+        (first(), second.join().expect("steps don't panic"))
+    })
+}
+
+/// Checks all items, two at a time.
+pub fn two_at_a_time<T>(
+    items: impl Iterator<Item = T> + Send,
+    check: impl Fn(T) -> anyhow::Result<Tally> + Sync,
+) -> anyhow::Result<Tally> {
+    let items = Mutex::new(items);
+    let next = || items.lock().expect("steps don't panic").next();
+    let work = || std::iter::from_fn(next).map(&check).sum::<anyhow::Result<Tally>>();
+    let (first, second) = both(work, work);
+    Ok(first? + second?)
+}

@@ -1,0 +1,40 @@
+//! The tests of single crates.
+
+use std::env;
+
+use super::{Surroundings, Tally, build::TestProgram, e2e, libtest, schedule::two_at_a_time};
+
+/// The crates whose integration tests start processes or servers. Those of all other crates count as unit tests.
+const WITH_PROCESSES: [&str; 7] =
+    ["cli/dev-s3", "coordinator/server", "lib/client", "machine", "tests/proof", "worker/agent", "worker/keeper"];
+
+/// Runs the unit tests, the transcripts and the models.
+pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+    run_programs(surroundings, |test| !starts_processes(test) && !e2e::runs(test))
+}
+
+/// Runs the tests that start one real program or server.
+pub fn integration(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+    run_programs(surroundings, starts_processes)
+}
+
+fn starts_processes(test: &TestProgram) -> bool {
+    test.is_integration && WITH_PROCESSES.iter().any(|directory| test.directory.ends_with(directory))
+}
+
+fn run_programs(surroundings: &Surroundings, is_chosen: fn(&TestProgram) -> bool) -> anyhow::Result<Tally> {
+    two_at_a_time(surroundings.build()?.tests.iter().filter(|test| is_chosen(test)), |test| {
+        let mut command = test.command(surroundings.filter);
+        // This test needs the virtual machine of the step `cgroup2`, which runs it.
+        command.args(["--skip", "systemd_restarts_and_upgrades_the_worker"]);
+        // One change, one verdict: random tests start from one seed unless the caller names another.
+        command.env("PROPTEST_RNG_SEED", env::var_os("PROPTEST_RNG_SEED").unwrap_or_else(|| "20261122".into()));
+        // A library or a program needn't have tests of its own, and a filter allows an empty run.
+        let filter = surroundings.filter.or((!test.is_integration).then_some(""));
+        Surroundings { filter, ..*surroundings }.tests(
+            &test.path.file_name().unwrap_or_default().to_string_lossy(),
+            &mut command,
+            libtest::read,
+        )
+    })
+}
