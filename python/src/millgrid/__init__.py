@@ -70,7 +70,7 @@ from ._views import (
     Worker,
 )
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"
 
 __all__ = [
     "AlreadyExists",

@@ -1,13 +1,14 @@
 //! Runs each target briefly, from a fixed seed, so that results are reproducible.
 #![allow(clippy::unwrap_used)]
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use mutatis::Session;
+use rustix::time::{ClockId, clock_gettime};
 
 /// The inputs of each target. A count, unlike a time, gives the same verdict on every machine.
 const INPUTS: u64 = 20_000;
-/// No input may take longer.
+/// No input may take more CPU time.
 const SLOW: Duration = Duration::from_secs(1);
 
 fn try_for_a_moment(name: &str) {
@@ -20,10 +21,15 @@ fn try_for_a_moment(name: &str) {
         for _ in 0..=tried % 8 {
             session.mutate(&mut bytes).unwrap();
         }
-        let started = Instant::now();
+        let started = cpu_time();
         (target.run)(&bytes);
-        assert!(started.elapsed() < SLOW, "{name}: {:?} for {bytes:?}", started.elapsed());
+        let took = cpu_time() - started;
+        assert!(took < SLOW, "{name}: {took:?} for {bytes:?}");
     }
+}
+
+fn cpu_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap()
 }
 
 #[test]
