@@ -94,13 +94,14 @@ fn write(variables: &[(OsString, OsString)]) -> Vec<u8> {
         let set = |before: &[u8], name: &str, after: &[u8]| {
             [before, b"export ", name.as_bytes(), b"=", &quoted, after, b"\n"].concat()
         };
+        let only_if = |test: &[u8; 2]| [b"[ ! ".as_slice(), test, b" ", &quoted, b" ] || "].concat();
         match name.to_str().filter(|name| is_variable(name)) {
             // The worker's `PATH` is appended to the submitter's.
             Some("PATH") => lines.extend(set(b"", "PATH", b"\"${PATH:+:$PATH}\"")),
             // If the submitter's folder doesn't exist on the worker, the worker's value is kept.
-            Some(name @ ("HOME" | "TMPDIR")) => {
-                lines.extend(set(&[b"[ ! -d ".as_slice(), &quoted, b" ] || "].concat(), name, b""));
-            }
+            Some("HOME") => lines.extend(set(&only_if(b"-d"), "HOME", b"")),
+            // Slurm too replaces a `TMPDIR` that the job can't write to.
+            Some("TMPDIR") => lines.extend(set(&[b"-d", b"-w"].map(only_if).concat(), "TMPDIR", b"")),
             Some(name) => lines.extend(set(b"", name, b"")),
             // Functions of bash, for example: `sh` can't export them, `env` can.
             None => {
@@ -147,6 +148,8 @@ mod tests {
             set("BASH_FUNC_greet%%", function),
             set("HOME", "/no/such/home"),
             set("PATH", "/mine"),
+            // Not even root may write to this directory.
+            set("TMPDIR", "/proc/sys"),
         ];
         let folder = tempfile::tempdir().unwrap();
         let script = folder.path().join("environment");
@@ -158,6 +161,7 @@ mod tests {
         let found = |name: &str| text.split('\0').find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
         assert_eq!(found("A"), variables[0].1.to_str());
         assert_eq!(found("BASH_FUNC_greet%%"), Some(function));
+        assert_eq!(found("TMPDIR"), None);
         assert_eq!((found("HOME"), found("PATH")), (Some("/worker"), Some("/mine:/usr/bin:/bin")));
     }
 }
