@@ -58,6 +58,7 @@ pub const STEPS: &[Step] = &[
     tests("python", Lane::Foreground, python::run),
     tests("infrastructure", Lane::Foreground, infrastructure::run).needs(infrastructure::PACKAGES),
     tests("docs", Lane::Background, docs::run).needs(&[("node", "nodejs")]),
+    tests("random", Lane::Background, units::random),
     tests("simulation", Lane::Background, simulation::run),
     checks("cgroup2", Lane::Background, cgroup2::run).needs(cgroup2::PACKAGES),
     checks("release", Lane::Background, release::run),

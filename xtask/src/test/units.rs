@@ -4,18 +4,31 @@ use std::env;
 
 use super::{Surroundings, Tally, build::TestProgram, e2e, libtest, schedule::two_at_a_time};
 
-/// The crates whose integration tests start processes or servers. Those of all other crates count as unit tests.
+/// The crates whose integration tests start processes or servers.
 const WITH_PROCESSES: [&str; 7] =
     ["cli/dev-s3", "coordinator/server", "lib/client", "machine", "tests/proof", "worker/agent", "worker/keeper"];
 
-/// Runs the unit tests, the transcripts and the models.
+/// The test programs that try thousands of random cases: the scheduler against its model, groups of replicas, the pools'
+/// forecasts and the fuzzers' targets.
+const RANDOM: [&str; 4] = ["model", "group", "forecasts", "moments"];
+
+/// Runs the unit tests and the transcripts: all programs that no other step runs.
 pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    run_programs(surroundings, |test| !starts_processes(test) && !e2e::runs(test))
+    run_programs(surroundings, |test| !starts_processes(test) && !is_random(test) && !e2e::runs(test))
 }
 
 /// Runs the tests that start one real program or server.
 pub fn integration(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     run_programs(surroundings, starts_processes)
+}
+
+/// Runs the long searches through random cases.
+pub fn random(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+    run_programs(surroundings, is_random)
+}
+
+fn is_random(test: &TestProgram) -> bool {
+    RANDOM.contains(&test.name.as_str())
 }
 
 fn starts_processes(test: &TestProgram) -> bool {
