@@ -29,6 +29,9 @@ impl<'s> Planner<'s> {
         for (name, queue) in &state.queues {
             let Some(Reservation { job, sessions }) = &queue.reservation else { continue };
             self.keeps_room = true;
+            if sessions.iter().any(|session| self.is_reconnecting(*session)) {
+                continue;
+            }
             let good = sessions.iter().map(|session| self.still_good(queue, name, *job, *session));
             match good.collect::<Option<Vec<_>>>() {
                 Some(kept) => kept.into_iter().for_each(|(worker, kept)| self.workers[worker].kept = Some(kept)),
@@ -36,6 +39,13 @@ impl<'s> Planner<'s> {
             }
         }
         self.take_up_gang_reservations();
+    }
+
+    /// Whether a worker in service is missing from this plan but not silent yet, as after a failover.
+    fn is_reconnecting(&self, id: u64) -> bool {
+        let session = self.state.sessions.get(&id);
+        session.is_some_and(|session| session.accepts() && session.silent_since_ms.is_none())
+            && self.position_of(id).is_none()
     }
 
     fn still_good(&self, queue: &Queue, name: &Arc<str>, id: u64, session: u64) -> Option<(usize, Kept)> {
