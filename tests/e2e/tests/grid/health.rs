@@ -31,8 +31,10 @@ fn a_worker_on_which_everything_fails_is_quarantined_and_says_so() {
     let scratch = grid.state().join("worker-1/scratch");
     std::fs::remove_dir_all(&scratch).unwrap();
     std::fs::write(&scratch, "").unwrap();
-    let jobs: Vec<u64> = (0..24).map(|_| grid.submit(&["--scratch", "1G", "--", "sleep", "0.2"])).collect();
+    let mut jobs = Vec::new();
+    // The quarantine begins with a failure after other tasks have succeeded elsewhere, so jobs keep coming.
     let shown = eventually("it is quarantined", SOON * 2, || {
+        jobs.extend([(); 2].map(|()| grid.submit(&["--scratch", "1G", "--", "sleep", "0.2"])));
         let shown = grid.worker("worker-1");
         (text(&shown, "state") == "quarantined").then_some(shown)
     });

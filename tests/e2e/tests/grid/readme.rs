@@ -21,6 +21,7 @@ fn every_console_block_of_the_user_guide_does_what_it_shows() {
     let entries = fs::read_dir(root().join("docs/guide")).unwrap();
     let mut pages: Vec<String> =
         entries.map(|entry| format!("docs/guide/{}", entry.unwrap().file_name().to_str().unwrap())).collect();
+    pages.retain(|page| !blocks(&fs::read_to_string(root().join(page)).unwrap()).is_empty());
     pages.sort();
     check(&pages.iter().map(String::as_str).collect::<Vec<_>>());
 }

@@ -134,7 +134,7 @@ fn where_tasks_can_have_no_users_or_no_way_to_their_files_it_is_refused() {
     let output = Running::start(command.args(["dev", "--sandbox", "--detach", "--state", &state])).output().exits(2);
     let expected = match rustix::process::geteuid().is_root() {
         true => format!("`{}` is closed", home.path().display()),
-        false => "only root can".to_owned(),
+        false => "needs root".to_owned(),
     };
     assert!(output.stderr.contains(&expected), "{}", output.stderr);
     assert!(!home.path().join("state").exists());

@@ -3,6 +3,7 @@
 
 mod attacks;
 mod dev;
+mod large_submits;
 mod leaders;
 mod sharing;
 
