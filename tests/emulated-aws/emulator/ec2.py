@@ -1,11 +1,12 @@
-"""What moto's EC2 lacks: the account's default EBS key, and the link from volumes to machines."""
+"""What moto's EC2 lacks: the account's default EBS key, placement groups, and the link from volumes to machines."""
 
 from __future__ import annotations
 
+import secrets
 from typing import TYPE_CHECKING
 
 from . import ACCOUNT, Values
-from .wire import Call, Response
+from .wire import ApiError, Call, Response
 
 if TYPE_CHECKING:
     from .cloud import Cloud
@@ -19,6 +20,7 @@ class Ec2:
         self._cloud, self._client = cloud, cloud.backend.client
         #: The ARN of the default EBS key, if it is a customer-managed one.
         self.ebs_key: str | None = None
+        self._placement_groups: dict[str, Values] = {}
 
     def may_use_ebs_key(self, role_arn: str) -> bool:
         """A customer-managed key has the default key policy, so a role needs a grant or an IAM policy."""
@@ -53,3 +55,25 @@ class Ec2:
         if response.status == 200 and (instance := self._cloud.instances.get(call.params["InstanceId"])):
             instance.on_attach(call.params["VolumeId"])
         return response
+
+    def CreatePlacementGroup(self, call: Call) -> Values:
+        name = call.params["GroupName"]
+        if name in self._placement_groups:
+            raise ApiError("InvalidPlacementGroup.Duplicate", f"The placement group '{name}' already exists.")
+        tags = [tag for given in call.params.get("TagSpecifications", []) for tag in given["Tags"]]
+        group = {"GroupName": name, "Strategy": call.params["Strategy"], "State": "available", "Tags": tags}
+        self._placement_groups[name] = group | {"GroupId": f"pg-{secrets.token_hex(8)}0"}
+        return {"PlacementGroup": self._placement_groups[name]}
+
+    def DescribePlacementGroups(self, call: Call) -> Values:
+        names = call.params.get("GroupNames") or list(self._placement_groups)
+        return {"PlacementGroups": [self._placement_group(name) for name in names]}
+
+    def DeletePlacementGroup(self, call: Call) -> Values:
+        del self._placement_groups[self._placement_group(call.params["GroupName"])["GroupName"]]
+        return {}
+
+    def _placement_group(self, name: str) -> Values:
+        if name not in self._placement_groups:
+            raise ApiError("InvalidPlacementGroup.Unknown", f"The placement group '{name}' is unknown.")
+        return self._placement_groups[name]

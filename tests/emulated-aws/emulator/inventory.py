@@ -25,6 +25,7 @@ KINDS = {
     "NAT gateway": ("ec2", "describe_nat_gateways", "NatGateways[?State != 'deleted'].NatGatewayId"),
     "network interface": ("ec2", "describe_network_interfaces", "NetworkInterfaces[].NetworkInterfaceId"),
     "parameter": ("ssm", "describe_parameters", "Parameters[].Name"),
+    "placement group": ("ec2", "describe_placement_groups", "PlacementGroups[].GroupName"),
     "role": ("iam", "list_roles", "Roles[].RoleName"),
     "subnet": ("ec2", "describe_subnets", "Subnets[].SubnetId"),
     "target group": ("elbv2", "describe_target_groups", "TargetGroups[].TargetGroupName"),

@@ -62,6 +62,8 @@ def collector(xray: Any) -> Iterator[str]:
     keys = {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test", "AWS_DEFAULT_REGION": REGION}
 
     def listens() -> bool:
+        if process.poll() == 127:
+            pytest.skip("rotel needs Python's shared library, which Debian has in `libpython3-dev`")
         assert process.poll() is None
         with socket.socket() as connection:
             return connection.connect_ex((host, port)) == 0
