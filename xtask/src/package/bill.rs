@@ -1,8 +1,9 @@
 //! The software bill of materials of a release, written by `cargo-cyclonedx`.
 
-use std::{fs, process::Command};
+use std::{collections::BTreeSet, fs, process::Command};
 
 use anyhow::Context;
+use serde_json::Value;
 
 use super::place;
 use crate::{
@@ -47,8 +48,27 @@ pub fn of_materials(workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Res
     let bill = fs::read_to_string(folder.path().join("millgrid.cdx.json")).context("cargo-cyclonedx wrote no file")?;
     // References to this repository's crates would name directories of the build machine.
     let bill = bill.replace(&format!("file://{}", folder.path().display()), "file://.");
-    let mut bill: serde_json::Value = serde_json::from_str(&bill)?;
+    let mut bill: Value = serde_json::from_str(&bill)?;
     let components = bill["components"].as_array_mut().context("cargo-cyclonedx listed no components")?;
+    // The tool reads `cargo metadata`, which also lists an optional dependency that a feature names as in `proptest?/std`.
+    let compiled = compiled_crates(workspace)?;
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let is_unused = |one: &mut Value| !compiled.contains(&format!("{} v{}", text(&one["name"]), text(&one["version"])));
+    let unused: Vec<Value> = components.extract_if(.., is_unused).map(|one| one["bom-ref"].clone()).collect();
     components.extend(ui::components(&workspace.root)?);
+    let graph = bill["dependencies"].as_array_mut().context("cargo-cyclonedx listed no dependencies")?;
+    graph.retain(|node| !unused.contains(&node["ref"]));
+    for edges in graph.iter_mut().filter_map(|node| node.get_mut("dependsOn")?.as_array_mut()) {
+        edges.retain(|edge| !unused.contains(edge));
+    }
     Ok(format!("{bill:#}\n"))
+}
+
+/// The crates that the programs are compiled from, each as `NAME vVERSION`. A release has the whole workspace's features.
+fn compiled_crates(workspace: &Workspace) -> anyhow::Result<BTreeSet<String>> {
+    let trees =
+        workspace.output(&["tree", "--locked", "--workspace", "--edges=normal", "--prefix=none", "--no-dedupe"])?;
+    let is_program = |tree: &&str| PACKAGES.iter().any(|(name, _)| tree.starts_with(&format!("{name} v")));
+    let lines = trees.split("\n\n").filter(is_program).flat_map(str::lines);
+    Ok(lines.filter_map(|line| line.split(" (").next()).map(str::to_owned).collect())
 }
