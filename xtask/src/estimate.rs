@@ -16,9 +16,9 @@ pub struct Estimate {
 /// `cargo xtask demo`.
 pub const DEMO: Estimate = Estimate { largest_dependency: "aws_sdk_ssm", dependencies: 8, members: 4, run: 1 };
 /// `cargo xtask test`.
-pub const TEST: Estimate = Estimate { largest_dependency: "aws_sdk_ec2", dependencies: 14, members: 9, run: 20 };
+pub const TEST: Estimate = Estimate { largest_dependency: "aws_sdk_ec2", dependencies: 14, members: 8, run: 27 };
 /// `cargo xtask test --quick`.
-pub const QUICK: Estimate = Estimate { run: 2, ..TEST };
+pub const QUICK: Estimate = Estimate { run: 3, ..TEST };
 
 impl Estimate {
     /// A sentence for this machine and the state of its target directory.

@@ -67,6 +67,8 @@ pub fn run(
         println!("failed steps: {}", failed.join(", "));
     } else if let (Tally::EMPTY, Some(filter)) = (total, filter) {
         println!("no test of these steps has `{filter}` in its name");
+    } else if total.passed == 0 {
+        println!("none of these checks can run here");
     }
     println!("{total}");
     Ok(if total.failed == 0 && total.passed > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
