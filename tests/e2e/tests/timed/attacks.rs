@@ -1,5 +1,5 @@
 //! Attacks with one ordinary client's certificate and one worker's: whatever is sent, the next submit of another user is
-//! answered promptly, and her running task lives.
+//! answered within a second, and her running task lives.
 
 mod clients;
 mod parties;

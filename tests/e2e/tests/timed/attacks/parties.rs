@@ -13,8 +13,8 @@ use proto::v1::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
-/// The time within which a submit must be answered, even during an attack. It allows for a slow fsync.
-const AT_ONCE: Duration = Duration::from_secs(3);
+/// The time within which a submit must be answered, even during an attack.
+const AT_ONCE: Duration = Duration::from_secs(1);
 /// The text that the victim's task prints before it waits.
 const WORDS: &str = "for ada alone";
 
