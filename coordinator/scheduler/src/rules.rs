@@ -19,6 +19,7 @@
 //! - **8**: tokens with names, and a quarantine that needs evidence, is capped and expires. Constraints with alternative
 //!   labels, or on the names of workers. Declared pools. Directories as outputs, and a count of overwritten outputs.
 //!   Archives and Python environments. Multi-node jobs.
+//! - **9**: one kind of reservation, stops that can be tightened, schedules that outlast a passing refusal, and a memory limit.
 
 use proto::internal::RaiseRules;
 
@@ -27,7 +28,7 @@ use crate::{Outcome, Rejection, State, apply::Step, limits};
 /// The oldest version that this release follows.
 pub const OLDEST_RULES: u32 = 1;
 /// The newest version that this release follows.
-pub const NEWEST_RULES: u32 = 8;
+pub const NEWEST_RULES: u32 = 9;
 const _: () = assert!(proto::skew::NEWEST_FIELD_RULES <= NEWEST_RULES, "a field of spec.proto needs newer rules");
 
 /// A behaviour that a version of the rules introduced. Older versions keep the behaviour that they had.
@@ -103,6 +104,14 @@ pub enum Feature {
     Gangs,
     /// Queues have tiers and GPU limits, and tasks may be evicted or requeued.
     Preemption,
+    /// Only the planner reserves workers, for tasks and multi-node jobs alike.
+    Reservations,
+    /// A stop can be tightened, and neither a requeue nor an idle node fails by a time limit.
+    TighterStops,
+    /// A schedule keeps its slot and its current run while a submit is refused for a passing reason.
+    PatientSchedules,
+    /// The state has a limit in bytes, which follows the memory of the smallest voter.
+    MemoryLimit,
 }
 
 impl Feature {
@@ -140,6 +149,7 @@ impl Feature {
             | Self::Preemption
             | Self::Gangs
             | Self::ArchivesLabel => 8,
+            Self::Reservations | Self::TighterStops | Self::PatientSchedules | Self::MemoryLimit => 9,
         }
     }
 }
