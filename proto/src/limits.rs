@@ -150,10 +150,18 @@ pub const QUEUES: usize = 1_000;
 pub const TIER: std::ops::RangeInclusive<i32> = -1_000..=1_000;
 /// The longest `min_run` and `preempt_after` of a queue, in milliseconds: 7 days.
 pub const LONGEST_PREEMPTION_WAIT_MS: u64 = 7 * 24 * 3_600_000;
-/// The longest `max_grace` of a queue, in milliseconds: 1 hour.
+/// The longest `max_grace` of a queue and `grace` of a cancel, in milliseconds: 1 hour.
 pub const LONGEST_MAX_GRACE_MS: u64 = 3_600_000;
 /// Tasks of one queue for which others are being evicted at a time.
 pub const CLAIMS_OF_A_QUEUE: usize = 256;
+/// Jobs that have a reservation at a time.
+pub const RESERVATIONS: usize = 64;
+/// The first waiting jobs of a queue that may get a reservation.
+pub const RESERVATIONS_OF_A_QUEUE: usize = 4;
+/// The default `patience` of a queue, in milliseconds: 15 minutes.
+pub const PATIENCE_MS: u64 = 900_000;
+/// The longest `patience` of a queue, in milliseconds: 365 days.
+pub const LONGEST_PATIENCE_MS: u64 = 365 * 86_400_000;
 /// Attempts that one log entry evicts.
 pub const VICTIMS_IN_AN_ENTRY: usize = 4_096;
 /// Evictions of one task since its submit or its last `retry`. After that it is spared.

@@ -80,7 +80,7 @@ class Upgrade:
             grid.stop(name)
             grid.start(name, self.new)
             until("all coordinators have the same digest", self.replicas_agree)
-        until("the rules are raised", lambda: grid.json("cluster", "history")["rules_version"] >= 8)
+        until("the rules are raised", lambda: grid.json("cluster", "history")["rules_version"] >= 9)
 
         step("using the old workers with the new coordinators")
         self.release(self.held_for_old_workers)

@@ -5,6 +5,8 @@ use proto::v1::CancelJobRequest;
 use crate::{
     context::Context,
     failure::Failure,
+    grammar::numbers,
+    submission::build::proto_duration,
     targets::{Targets, UNENDED},
     view::counted,
 };
@@ -25,6 +27,9 @@ pub struct Args {
     /// Also cancel every job that depends on these, directly or indirectly
     #[arg(long)]
     cascade: bool,
+    /// Kill running tasks after this time at the latest, also those that are stopping already; at most 1h [default: the job's grace]
+    #[arg(long, value_name = "TIME", value_parser = numbers::span, allow_hyphen_values = true)]
+    grace: Option<std::time::Duration>,
 }
 
 /// Cancels jobs and tasks; what had ended stays as it is.
@@ -45,6 +50,7 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
             ranges,
             reason: reason.clone(),
             cascade: args.cascade,
+            grace: args.grace.map(proto_duration),
         };
         let answer = grid.jobs().cancel(request).await?;
         if !answer.note.is_empty() {

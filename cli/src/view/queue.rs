@@ -33,6 +33,8 @@ pub struct Queue {
     preempt_after: Option<f64>,
     evictions: u64,
     lost_cpu_seconds: f64,
+    /// In seconds.
+    patience: Option<f64>,
 }
 
 /// The quota of one owner; without a name, the default quota.
@@ -124,6 +126,7 @@ impl From<&v1::Queue> for Queue {
             tier: preemption.tier,
             preemptible: preemption.preemptible,
             min_run: seconds(preemption.min_run.as_ref()),
+            patience: seconds(queue.patience.as_ref()),
             max_grace: seconds(preemption.max_grace.as_ref()),
             preempt_after: seconds(preemption.preempt_after.as_ref()),
             evictions: queue.evictions,
@@ -143,7 +146,7 @@ impl Queue {
         if self.preemptible { format!("{state}, preemptible") } else { state.to_owned() }
     }
 
-    /// Sentences about the queue's part in preemption; none if it has no part.
+    /// Sentences about the queue's preemption and patience; none for the defaults.
     pub fn preemption_lines(&self) -> Vec<String> {
         let (name, mut lines) = (&self.name, Vec::new());
         if self.tier != 0 || self.preempt_after.is_some() {
@@ -153,6 +156,9 @@ impl Queue {
         if self.preemptible {
             let [min_run, max_grace] = [self.min_run, self.max_grace].map(|seconds| or_dash(seconds.map(time)));
             lines.push(format!("{name}: preemptible, min run {min_run}, max grace {max_grace}"));
+        }
+        if let Some(patience) = self.patience.filter(|seconds| seconds * 1e3 != proto::limits::PATIENCE_MS as f64) {
+            lines.push(format!("{name}: patience {}", time(patience)));
         }
         if self.evictions > 0 {
             let lost = duration::short(Duration::from_secs_f64(self.lost_cpu_seconds));
@@ -284,5 +290,5 @@ impl Row for Queue {
     const CSV: &'static str = "name weight paused limits.max_running limits.max_cpu_milli limits.max_memory_mib \
         limits.max_queued queued running share draining guarantee.running guarantee.cpu_milli guarantee.memory_mib \
         placement usage limits.max_gpus guarantee.gpus tier preemptible min_run max_grace preempt_after evictions \
-        lost_cpu_seconds";
+        lost_cpu_seconds patience";
 }

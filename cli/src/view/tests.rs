@@ -230,7 +230,7 @@ fn queues_and_workers_have_every_field() {
             r#""max_queued":null,"max_gpus":null},"queued":0,"running":0,"share":0.0,"draining":true,"#,
             r#""guarantee":{"running":null,"cpu_milli":500,"memory_mib":null,"gpus":null},"placement":"spread","usage":0.0,"#,
             r#""quotas":[],"uses":[],"tier":0,"preemptible":false,"min_run":null,"max_grace":null,"preempt_after":null,"#,
-            r#""evictions":0,"lost_cpu_seconds":0.0}"#
+            r#""evictions":0,"lost_cpu_seconds":0.0,"patience":null}"#
         ),
     );
     let worker = Worker {

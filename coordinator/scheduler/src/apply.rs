@@ -87,6 +87,8 @@ macro_rules! commands {
                     Command::StartMachines(start) if start.job_id != 0 => Feature::Gangs.since(),
                     Command::SetPool(set) if set.auto_idle => Feature::AutoIdle.since(),
                     Command::SetPool(set) if pools::has_newer_fields(set) => Feature::PoolLabels.since(),
+                    Command::CancelTasks(cancel) if cancel.max_grace_ms.is_some() => Feature::TighterStops.since(),
+                    _ if queues::sets_patience(command) => Feature::Reservations.since(),
                     _ if queues::has_newer_fields(command) => Feature::Preemption.since(),
                     $(Command::$command(_) => $rules,)*
                 })
@@ -144,6 +146,7 @@ commands! {
     GrantTasks              since 1: admit_grants,       grant;
     AssignPublications      since 1: admit_always,       assign_publications;
     Reserve                 since 1: admit_always,       reserve;
+    ChangeReservations      since 9: admit_always,       change_reservations;
     GrantGang               since 8: admit_always,       grant_gang;
     ReserveGang             since 8: admit_always,       reserve_gang;
     Preempt                 since 8: admit_preempt,      preempt;

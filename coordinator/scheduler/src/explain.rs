@@ -5,6 +5,7 @@ mod gangs;
 mod parent;
 mod place;
 mod preemption;
+mod reservations;
 mod summary;
 mod workers;
 
@@ -59,6 +60,7 @@ impl State {
             Some(ordinal) => self.task_summary(id, job, ordinal, &reasons),
             None => self.gang_summary(id, job).unwrap_or_else(|| self.job_summary(id, job, &reasons)),
         };
+        summary.extend(waits.then(|| self.remark_on_reservation(id)).flatten());
         summary.extend(no_preemption.map(|why| format!("; {why}")));
         summary += &preemption::remark_on_evictions(job, ordinal);
         let waits_for_room = |one: &Reason| {

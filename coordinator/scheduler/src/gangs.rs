@@ -1,7 +1,5 @@
-//! Reservations for multi-node jobs (*gangs*), and the reads that concern such jobs. `docs/design/multi-node.md` has
+//! The reads that concern multi-node jobs (*gangs*). `docs/design/multi-node.md` has
 //! the design; the rules are in `apply::gangs`, and the placement in `plan::gangs`.
-
-use std::sync::Arc;
 
 use proto::v1::{AttemptKey, StartNode};
 
@@ -11,17 +9,6 @@ use crate::{
     requirements::Requirements,
     session::{Session, WorkerDescriptor},
 };
-
-/// The workers that a pool keeps for a multi-node job. A pool has at most one such reservation, and so has a job.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct GangReservation {
-    /// The job's id.
-    pub job: u64,
-    /// The zone in which the nodes are collected; empty for workers without one.
-    pub zone: Arc<str>,
-    /// At most one session for each node; fewer while machines are missing.
-    pub sessions: Vec<u64>,
-}
 
 impl WorkerDescriptor {
     /// The zone that all nodes of a job must share; empty if the worker names none.
@@ -52,11 +39,6 @@ impl Job {
 }
 
 impl State {
-    /// A pool's reservation for a multi-node job, unless that job has stopped waiting.
-    pub fn gang_reservation(&self, pool: &str) -> Option<&GangReservation> {
-        self.gang_reservations.get(pool).filter(|kept| self.jobs.get(kept.job).is_some_and(Job::awaits_nodes))
-    }
-
     /// The number of nodes of a multi-node job; 0 for any other job.
     pub fn nodes_of(&self, job: u64) -> u32 {
         self.jobs.get(job).map_or(0, |job| job.terms.nodes())

@@ -35,6 +35,8 @@ pub(crate) struct Indexes {
     pub twins: OrdSet<(u64, u64)>,
     /// Publications whose session has ended.
     pub orphans: OrdSet<(u64, u32)>,
+    /// Jobs that a task has submitted and that have not ended: that task's job, job.
+    pub children: OrdSet<(u64, u64)>,
     /// Jobs that have not ended, by owner; all of one priority.
     pub open: OrdMap<Arc<str>, ReadyQueue>,
     /// Newest job of each owner. Entries of removed jobs can't be derived, and are in the header of a snapshot.
@@ -220,6 +222,14 @@ impl Indexes {
             return;
         }
         job.indexed.open = open;
+        if let Some(parent) = proto::parent::of(job.text.spec()).filter(|parent| parent.job_id < id) {
+            let link = (parent.job_id, id);
+            if open {
+                self.children.insert(link)
+            } else {
+                self.children.remove(&link)
+            };
+        }
         for edge in job.after() {
             if open {
                 self.open_dependents.insert((edge.job, id));

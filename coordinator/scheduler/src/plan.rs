@@ -4,10 +4,9 @@
 //! The queue with the least recent usage for its weight comes first (module `lanes`); within a queue, jobs go in order.
 //! Jobs with equal requirements share a bucket, and a task that fits no worker fits none later in the same plan. So a
 //! plan looks at the head of each bucket, at each worker and at what it grants, but never at the rest of the queue. A
-//! queue's first job that fits nowhere gets a reservation (module `reserve`).
+//! queue's first job that fits nowhere gets a reservation (module `reservations`).
 
 mod ahead;
-mod backfill;
 mod gangs;
 mod lanes;
 mod launches;
@@ -15,6 +14,7 @@ mod locality;
 mod machines;
 mod packing;
 mod preempt;
+mod reservations;
 mod spread;
 mod worker;
 
@@ -25,8 +25,7 @@ use std::{
 
 use proto::{
     internal::{
-        GrantGang, GrantRun, OpenSession, OrdinalRange, Preempt, ReserveGang, assign_publications::Assignment,
-        reserve::Reservation as Reserved,
+        GrantGang, GrantRun, OpenSession, OrdinalRange, Preempt, assign_publications::Assignment, command::Command,
     },
     v1::AttemptKey,
 };
@@ -36,10 +35,12 @@ pub use self::launches::{GangDemand, Offer, WantedLaunch};
 pub use self::locality::{Holders, Locality};
 pub use self::machines::{Deferred, Demand};
 pub(crate) use self::preempt::{Claimant, Forecast};
+pub(crate) use self::reservations::{Barrier, Barriers};
 use self::{
     gangs::{Gangs, Turn},
     lanes::{Head, Lane},
     preempt::Preempting,
+    reservations::Reserving,
     spread::Spread,
     worker::{Tenure, Worker},
 };
@@ -71,12 +72,11 @@ pub struct Plan {
     pub grants: Vec<GrantRun>,
     /// Multi-node jobs to start. They are to be proposed before `grants`.
     pub gangs: Vec<GrantGang>,
-    /// Reservations of pools to make, change or release.
-    pub gang_reservations: Vec<ReserveGang>,
+
     /// Publications whose session ended, and who is to complete them.
     pub publications: Vec<Assignment>,
-    /// Reservations to make or release, for jobs that fit nowhere.
-    pub reservations: Vec<Reserved>,
+    /// Changes of reservations, to be proposed after the grants.
+    pub reservations: Vec<Command>,
     /// Evictions, and claims to release. To be proposed after the grants, unless it is empty.
     pub preempt: Preempt,
     /// The log time at which a plan for the same state may differ, because a protection or a wait has ended.
@@ -126,8 +126,7 @@ fn relevant<'h>(state: &State, heard: &'h BTreeSet<u64>) -> &'h BTreeSet<u64> {
     let indexes = &state.indexes;
     let nothing_waits = indexes.ready.is_empty() && indexes.grown.is_empty() && indexes.orphans.is_empty();
     let keeps_room = || {
-        !state.gang_reservations.is_empty()
-            || state.queues.values().any(|queue| queue.reservation.is_some())
+        !state.reservations().is_empty()
             || (state.preempts() && state.sessions.values().any(|session| !session.claims.is_empty()))
     };
     if nothing_waits && !keeps_room() { &NONE } else { heard }
@@ -145,15 +144,14 @@ fn run<'s>(mut planner: Planner<'s>, heard: &BTreeSet<u64>, joining: &'s [Worker
         search_from_ms = planner.preempting.pause_until_ms(planner.state.time_ms).unwrap_or(search_from_ms);
     }
     Plan {
-        reservations: planner.new_reservations(),
-        gang_reservations: planner.gang_reservation_changes(),
+        reservations: planner.reservation_changes(),
         gangs: planner.gangs.grants,
         grants: planner.grants,
         publications,
         finished: cursor.is_none(),
         cursor: Cursor { search_from_ms, ..cursor.unwrap_or_default() },
         preempt: planner.preempting.command,
-        wake_ms: planner.preempting.wake_ms,
+        wake_ms: planner.wake_ms,
     }
 }
 
@@ -176,11 +174,9 @@ struct Planner<'s> {
     taken: BTreeMap<u64, Taken>,
     /// Candidate workers, by queue, requirements and index of the alternative shape.
     spreads: BTreeMap<(&'s str, &'s Requirements, usize), Spread>,
-    /// Requirements that need no reservation, because no queued task is small enough to overtake them.
-    unpassable: BTreeSet<&'s Requirements>,
-    reservations: Vec<Reserved>,
-    /// Whether any worker may have a reservation; while false, the search for one is skipped.
-    keeps_room: bool,
+    reserving: Reserving<'s>,
+    /// The log time at which time alone may change the plan.
+    wake_ms: Option<u64>,
     gangs: Gangs<'s>,
     preempting: Preempting<'s>,
     steps: usize,
@@ -224,15 +220,35 @@ impl<'s> Planner<'s> {
             licenses: BTreeMap::new(),
             taken: BTreeMap::new(),
             spreads: BTreeMap::new(),
-            unpassable: BTreeSet::new(),
-            reservations: Vec::new(),
-            keeps_room: false,
+            reserving: Reserving::default(),
+            wake_ms: None,
             preempting: Preempting::default(),
             gangs: Gangs::default(),
             steps: budget,
             tasks: limits::GRANTS_IN_AN_ENTRY,
             grants: Vec::new(),
         }
+    }
+
+    /// A planner that answers questions, with all workers that aren't silent.
+    fn of_responsive(state: &'s State) -> Self {
+        let responsive = state.sessions.iter().filter(|(_, session)| session.silent_since_ms.is_none());
+        let mut planner = Self::new(state, &responsive.map(|(id, _)| *id).collect(), 0);
+        planner.take_up_reservations();
+        planner
+    }
+
+    fn position_of(&self, session: u64) -> Option<usize> {
+        self.workers.binary_search_by_key(&session, |worker| worker.session).ok()
+    }
+
+    /// The positions of the workers that haven't joined yet.
+    fn expected(&self) -> std::ops::Range<usize> {
+        self.workers.partition_point(|worker| worker.session < self.state.next_session())..self.workers.len()
+    }
+
+    fn wake_at(&mut self, time_ms: Option<u64>) {
+        self.wake_ms = self.wake_ms.into_iter().chain(time_ms).min();
     }
 
     fn add_workers(&mut self, joining: impl IntoIterator<Item = &'s WorkerDescriptor>) {
@@ -277,21 +293,6 @@ impl<'s> Planner<'s> {
         self.state.queues.get(&bucket.queue).expect("a bucket's queue exists")
     }
 
-    /// The number of further tasks of this bucket and shape that queue limits, quota and licenses allow.
-    fn room(&self, bucket: &Bucket, shape: &Shape) -> u64 {
-        let queue = self.queue(bucket);
-        let by_quota = bucket.owner.as_deref().map_or(u64::MAX, |owner| {
-            let planned = self.owners.get(&(&*bucket.queue, owner)).copied();
-            queue.quotas.room(owner, &planned.unwrap_or_else(|| queue.load_of(owner)), shape)
-        });
-        let by_queue = queue.room(&self.loads[&*bucket.queue].0, shape).min(by_quota);
-        let free = |name: &str| {
-            self.state.licenses.free(name).saturating_sub(self.licenses.get(name).copied().unwrap_or_default())
-        };
-        let by_license = bucket.ask.licenses.iter().map(|(name, each)| free(name) / u64::from(*each).max(1)).min();
-        by_queue.min(by_license.unwrap_or(u64::MAX))
-    }
-
     /// Tasks of a head that this plan may still grant.
     fn pending(&self, head: &Head) -> u32 {
         let job = self.job(head.turn.1);
@@ -316,6 +317,7 @@ impl<'s> Planner<'s> {
                 }
             }
         }
+        self.serve_entitled();
         None
     }
 
@@ -340,16 +342,19 @@ impl<'s> Planner<'s> {
             let wanted = u64::from(self.pending(&head)).min(quota);
             let granted = self.place(&head, wanted);
             let spread = |at: usize| self.spreads.get(&(&*head.bucket.queue, &*head.bucket.ask, at));
-            let full = (0..head.bucket.ask.shapes.len()).all(|at| spread(at).is_some_and(Spread::is_empty));
+            let full = (0..head.bucket.ask.shapes.len()).all(|at| spread(at).is_some_and(Spread::is_empty))
+                && self.reserved_room(&head, false).is_none();
             // Once all its tasks have claims, the next job of the bucket may claim room too.
-            if full && self.preempt(&head) {
+            let has_claims = full && self.preempt(&head);
+            let closed = head.bucket.ask.shapes.iter().all(|shape| self.allowance(&head, shape) == 0);
+            if has_claims {
                 lane.push_next(self.state, &head);
-            } else if full && granted < wanted {
-                self.keep_room(&head);
-            }
-            let closed = head.bucket.ask.shapes.iter().all(|shape| self.room(head.bucket, shape) == 0);
-            if full && !closed && self.pending(&head) > 0 {
-                self.gangs.passed.push(head.bucket);
+            } else if (full || closed) && self.pending(&head) > 0 {
+                if granted < wanted {
+                    self.reserve(&head);
+                } else if !closed {
+                    self.reserving.passed.push(&head.bucket.ask);
+                }
             }
             if !full && !closed {
                 if head.grown.is_none() && self.pending(&head) > 0 && granted > 0 {
@@ -367,19 +372,19 @@ impl<'s> Planner<'s> {
 
     /// Places up to `wanted` tasks of a head on workers; returns the number placed.
     fn place(&mut self, head: &Head<'s>, wanted: u64) -> u64 {
-        let mut granted = u64::from(wanted > 0 && self.keeps_room && self.use_reservation(head));
+        let mut granted = self.use_reserved_room(head, wanted, true);
         for alternative in 0..head.bucket.ask.shapes.len() {
             let shape = head.bucket.ask.shapes[alternative];
             let key = (&*head.bucket.queue, &*head.bucket.ask, alternative);
             if !self.spreads.contains_key(&key) {
                 self.steps = self.steps.saturating_sub(self.workers.len());
                 let placement = self.queue(head.bucket).placement;
-                let spread = Spread::new(&self.workers, &head.bucket.ask, &shape, placement, self.state.time_ms);
+                let spread = Spread::new(&self.workers, &head.bucket.ask, &shape, placement);
                 self.spreads.insert(key, spread);
             }
             // Every plan makes progress, however small its budget.
             let steps = self.steps.max(LEAST_GRANTS);
-            let most = (wanted - granted).min(self.room(head.bucket, &shape)).min(self.tasks as u64).min(steps as u64);
+            let most = (wanted - granted).min(self.allowance(head, &shape)).min(self.tasks as u64).min(steps as u64);
             if most == 0 {
                 continue;
             }
@@ -388,7 +393,7 @@ impl<'s> Planner<'s> {
             let shares = spread.take(&mut self.workers, &head.bucket.ask, &shape, (most - near) as usize);
             granted += near + self.hand_out(head, &shares, alternative, false);
         }
-        granted
+        granted + self.use_reserved_room(head, wanted - granted, false)
     }
 
     /// Proposes grants of a job's lowest queued tasks for `shares` of (worker's position, count); returns their number.
@@ -419,6 +424,7 @@ impl<'s> Planner<'s> {
         if total > 0 {
             self.count_grants(head, total, alternative, ahead);
             self.taken.entry(id).or_default().next = at;
+            self.note_start(head, shares);
         }
         u64::from(total)
     }
@@ -437,6 +443,7 @@ impl<'s> Planner<'s> {
         let (load, _) = self.loads.get_mut(&*head.bucket.queue).expect("every queue has a load");
         let shape = &head.bucket.ask.shapes[alternative];
         (0..total).for_each(|_| load.lease(shape, ahead));
+        self.preempting.placed.extend(head.grown.filter(|_| total > 0).map(|ordinal| (head.turn.1, ordinal)));
         if let Some(owner) = head.bucket.owner.as_deref() {
             let queue = self.state.queues.get(&head.bucket.queue).expect("a bucket's queue exists");
             let load = self.owners.entry((&*head.bucket.queue, owner)).or_insert_with(|| queue.load_of(owner));

@@ -75,6 +75,8 @@ pub(crate) struct Group {
     pub instance_type: Arc<str>,
     /// The labels of that machine's worker, without [`VARYING_LABELS`].
     pub labels: Arc<BTreeMap<String, String>>,
+    /// The zones of the last machines that joined, separated by commas, unless a launch named them. From rules 9 on.
+    pub zones: Arc<str>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -96,12 +98,26 @@ pub(crate) struct Machine {
 pub(crate) const MACHINE_LABEL: &str = "machine";
 /// The label by which a worker names its zone.
 pub(crate) const ZONE_LABEL: &str = "zone";
+/// The label of an expected worker that lists the zones in which it may come up.
+const ZONES_LABEL: &str = "millgrid/zones";
+/// The number of machines from whose zones the next one's is predicted.
+const ZONE_SAMPLES: usize = 6;
 /// Labels of a worker that say nothing about the next machine of its group.
 const VARYING_LABELS: [&str; 2] = [MACHINE_LABEL, ZONE_LABEL];
 /// The label by which a worker names its instance type.
 pub(crate) const TYPE_LABEL: &str = "instance_type";
 
 impl WorkerDescriptor {
+    /// Whether a worker that has yet to join is bound to have a varying label with one of these values, or with any if there
+    /// are none. A pool would otherwise replace machines for ever for a job that excludes them.
+    pub fn will_have(&self, label: &str, values: &[Box<str>]) -> bool {
+        let has_all = |zones: &String| zones.split(',').all(|zone| values.iter().any(|value| **value == *zone));
+        self.worker.is_empty()
+            && VARYING_LABELS.contains(&label)
+            && !self.labels.contains_key(label)
+            && (values.is_empty() || (label == ZONE_LABEL && self.labels.get(ZONES_LABEL).is_some_and(has_all)))
+    }
+
     /// The machine of a pool that a worker says it is on, if it is on one.
     pub fn pool_machine(&self) -> &str {
         self.labels.get(MACHINE_LABEL).map_or(&*self.worker, String::as_str)
@@ -202,6 +218,9 @@ impl Pool {
             labels.extend(features.map(|name| (name.to_owned(), "on".to_owned())));
         }
         labels.extend((*self.labels).clone());
+        if group.zones.split(',').count() == ZONE_SAMPLES {
+            labels.insert(ZONES_LABEL.to_owned(), group.zones.to_string());
+        }
         let capacity = Some(group.shape().into());
         WorkerDescriptor {
             labels,
@@ -234,8 +253,16 @@ impl Pool {
         let boot_ms = (self.boot_ms.saturating_mul(3) + took_ms.max(self.boot_ms / 2)) / 4;
         self.boot_ms = boot_ms.min(limits::LONGEST_POOL_MS);
         let group = machine.group.clone();
+        let zone = about
+            .labels
+            .get(ZONE_LABEL)
+            .filter(|_| machine.zone().is_empty() && rules >= Feature::Reservations.since());
         if let Some(group) = self.groups.iter_mut().find(|one| one.name == group) {
             group.machine = Some(about.capacity);
+            if let Some(zone) = zone {
+                let zones = zone.split(',').chain(group.zones.split_terminator(',')).take(ZONE_SAMPLES);
+                group.zones = zones.collect::<Vec<_>>().join(",").into();
+            }
             group.instance_type = about.labels.get(TYPE_LABEL).map(|name| name.as_str().into()).unwrap_or_default();
             if rules >= Feature::PoolLabels.since() {
                 let mut labels = about.labels.clone();
@@ -303,11 +330,18 @@ pub(crate) fn write((name, pool): (&Arc<str>, &Pool)) -> state_header::Pool {
         declaration: pool.declaration.as_deref().cloned(),
         accepts_create: pool.accepts_create,
         shortages: pool.shortages.clone(),
+        zones: pool
+            .groups
+            .iter()
+            .filter(|group| !group.zones.is_empty())
+            .map(|group| (group.name.to_string(), group.zones.to_string()))
+            .collect(),
     }
 }
 
 pub(crate) fn read(written: state_header::Pool) -> (Arc<str>, Pool) {
     let group = |one: MachineGroup| Group {
+        zones: written.zones.get(&one.name).map_or("", String::as_str).into(),
         name: one.name.into(),
         machine: one.machine.as_ref().map(Shape::from),
         instance_type: one.instance_type.into(),

@@ -14,7 +14,7 @@ use proto::{
 };
 
 pub(crate) use self::{
-    policy::{Policy, admit_policy, has_newer_fields},
+    policy::{Policy, admit_policy, has_newer_fields, milliseconds},
     victims::{Staying, Victim},
 };
 use crate::{
@@ -39,16 +39,16 @@ pub(crate) struct Claim {
     pub until_ms: u64,
 }
 
-/// The reason why a task's current attempt is being stopped with the cause `preempted`.
+/// The reason why a task's current attempt is being stopped with the cause `preempted`, or with a bound on its grace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Eviction {
-    /// The job that gets the room; 0 for a requeue.
+    /// The job that gets the room; 0 for a requeue or a cancel.
     pub claimant: u64,
-    /// The claimant's queue, or the user who asked for the requeue.
+    /// The claimant's queue, or the user who asked for the stop.
     pub by: Arc<str>,
     /// The log time of the request.
     pub since_ms: u64,
-    /// The `max_grace` of the victim's queue at that time; 0 for a requeue.
+    /// The `max_grace` of the victim's queue at that time; 0 for a requeue, and at least 1 for a cancel.
     pub max_grace_ms: u64,
 }
 
@@ -66,7 +66,13 @@ const REPORT_MS: u64 = 60_000;
 
 impl Eviction {
     pub fn is_requeue(&self) -> bool {
-        self.claimant == 0
+        self.claimant == 0 && self.max_grace_ms == 0
+    }
+
+    /// Whether this request kills an attempt sooner than an earlier one does.
+    pub fn tightens(&self, earlier: Option<&Self>) -> bool {
+        let kill_ms = |one: &Self| if one.is_requeue() { u64::MAX } else { one.since_ms + one.max_grace_ms };
+        kill_ms(self) < earlier.map_or(u64::MAX, kill_ms)
     }
 
     /// The log time by which the victim should have stopped and saved its checkpoint.
@@ -83,6 +89,8 @@ impl Eviction {
     pub fn describe(&self) -> String {
         if self.is_requeue() {
             format!("requeued by `{}`", self.by)
+        } else if self.claimant == 0 {
+            format!("cancelled by `{}`", self.by)
         } else {
             format!("evicted for queue `{}`", self.by)
         }
@@ -194,20 +202,22 @@ impl State {
         let claimed = self.sessions.values().filter(|session| !session.claims.is_empty());
         claimed.flat_map(|session| session.holds.leases.iter().copied()).filter(|(job, ordinal)| {
             let record = self.jobs.get(*job).and_then(|job| job.records.get(ordinal));
-            record.is_some_and(|record| record.eviction.is_some())
+            record.is_some_and(|record| {
+                record.eviction.is_some() && record.lease().is_some_and(|lease| !lease.is_stopped_for_good())
+            })
         })
     }
 
     /// The state as it would be at a later log time. Explanations need it, since protections end without an entry.
     pub fn as_of(&self, time_ms: u64) -> Cow<'_, Self> {
-        if time_ms > self.time_ms && self.preempts() {
+        if time_ms > self.time_ms && (self.preempts() || !self.reservations().is_empty()) {
             Cow::Owned(Self { time_ms, ..self.clone() })
         } else {
             Cow::Borrowed(self)
         }
     }
 
-    /// The bound on the grace of an attempt that is being evicted.
+    /// The bound on the grace of an attempt that is being evicted or cancelled.
     pub fn max_grace_ms(&self, key: &AttemptKey) -> Option<u64> {
         let record = self.jobs.get(key.job_id)?.records.get(&key.ordinal).filter(|one| one.attempt == key.attempt)?;
         record.eviction.as_deref().filter(|eviction| !eviction.is_requeue()).map(|eviction| eviction.max_grace_ms)

@@ -7,8 +7,10 @@ use proto::v1::{Placement, QueueGuarantee, QueueLimits, QueueSettings};
 
 use crate::{
     job::Runs,
-    preemption::{Losses, Policy},
+    limits,
+    preemption::{Losses, Policy, milliseconds},
     quotas::Quotas,
+    reservations::QueueReservation,
     shape::Shape,
     usage::Usage,
 };
@@ -31,23 +33,16 @@ pub(crate) struct Queue {
     pub usage: Usage,
     /// Recent run times of the queue's tasks.
     pub recent: Runs,
-    /// The reservation for the queue's first job that fitted nowhere.
-    pub reservation: Option<Reservation>,
+    /// Absent from rules 9 on.
+    pub reservation: Option<QueueReservation>,
+    /// The operator's setting; see [`Self::patience_ms`].
+    pub patience_ms: Option<u64>,
     /// Derived: whether its tier or its guarantee lets it evict tasks of some other queue.
     pub may_evict: bool,
     /// Derived: the queue's current load.
     pub load: Load,
     /// Derived: the load of each owner who has any.
     pub owners: OrdMap<Arc<str>, Load>,
-}
-
-/// Capacity reserved for a job. Other tasks may use the rest of the worker, and the reserved part until the job could
-/// start.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Reservation {
-    pub job: u64,
-    /// The sessions on which capacity is reserved; at least one.
-    pub sessions: Box<[u64]>,
 }
 
 /// Derived: a queue's current load.
@@ -117,6 +112,7 @@ impl Queue {
             usage: Usage::default(),
             recent: Runs::default(),
             reservation: None,
+            patience_ms: None,
             may_evict: false,
             load: Load::default(),
             owners: OrdMap::new(),
@@ -138,7 +134,13 @@ impl Queue {
         take(&mut self.guarantee.memory_mib, settings.guaranteed_memory_mib);
         take(&mut self.guarantee.gpus, settings.guaranteed_gpus);
         take(&mut self.placement, settings.placement.and_then(|placement| Placement::try_from(placement).ok()));
+        self.patience_ms = settings.patience.and_then(milliseconds).or(self.patience_ms);
         self.policy.set(settings);
+    }
+
+    /// The run time that this queue's reservations assume for a task without a time limit.
+    pub fn patience_ms(&self) -> u64 {
+        self.patience_ms.unwrap_or(limits::PATIENCE_MS)
     }
 
     /// Counts how many more tasks of this shape the queue's limits allow at the given load.

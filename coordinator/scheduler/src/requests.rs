@@ -83,7 +83,7 @@ impl Note {
             Self::JobEnded => format!("job {job} had ended before"),
             Self::TasksEnded => format!("these tasks of job {job} had ended before"),
             Self::Publishing => format!("outputs of job {job} are being published: those tasks end by themselves"),
-            Self::AskedBefore => format!("what runs of job {job} was asked to stop before"),
+            Self::AskedBefore => format!("what runs of job {job} was asked to stop before; `--grace 0` kills it now"),
         }
     }
 }

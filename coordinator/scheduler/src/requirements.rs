@@ -105,7 +105,9 @@ impl Constraint {
             label => about.labels.get(label).map(String::as_str),
         };
         let is_accepted = |value: &str| self.values.is_empty() || self.values.iter().any(|one| **one == *value);
-        let matches = |label: &str| value_of(label).is_some_and(is_accepted);
+        let matches = |label: &str| {
+            value_of(label).is_some_and(is_accepted) || (self.negated && about.will_have(label, &self.values))
+        };
         (matches(&self.label) || self.or_labels.iter().any(|label| matches(label))) != self.negated
     }
 

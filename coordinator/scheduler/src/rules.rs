@@ -104,7 +104,7 @@ pub enum Feature {
     Gangs,
     /// Queues have tiers and GPU limits, and tasks may be evicted or requeued.
     Preemption,
-    /// Only the planner reserves workers, for tasks and multi-node jobs alike.
+    /// Reservations form one list, queues have a patience, and pools remember the zones of their machines.
     Reservations,
     /// A stop can be tightened, and neither a requeue nor an idle node fails by a time limit.
     TighterStops,
@@ -205,6 +205,9 @@ impl Step<'_> {
         }
         if raise.version == Feature::QuarantineEvidence.since() {
             self.state.limit_open_quarantines();
+        }
+        if raise.version == Feature::Reservations.since() {
+            self.state.migrate_reservations();
         }
         Outcome::Nothing
     }

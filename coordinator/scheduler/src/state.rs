@@ -51,7 +51,9 @@ pub struct State {
     pub(crate) pools: OrdMap<Arc<str>, Pool>,
     /// Deleted pools with stops that are still to be confirmed. Users don't see them.
     pub(crate) deleted_pools: OrdMap<Arc<str>, Pool>,
-    /// The reservations for multi-node jobs, by pool, whether or not that pool starts its own machines.
+    /// The reservations, oldest first; empty before rules 9.
+    pub(crate) reservations: Arc<Vec<proto::internal::Reservation>>,
+    /// Before rules 9: the reservations for multi-node jobs, by pool.
     pub(crate) gang_reservations: OrdMap<Arc<str>, GangReservation>,
     /// Number of the next machine of a pool.
     pub(crate) next_machine: u64,
@@ -87,6 +89,7 @@ impl State {
             licenses: Licenses::default(),
             pools: OrdMap::new(),
             deleted_pools: OrdMap::new(),
+            reservations: Arc::default(),
             gang_reservations: OrdMap::new(),
             next_machine: 1,
             access: Access::default(),

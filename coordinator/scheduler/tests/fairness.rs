@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 
 use commands::{apply_at, array, join, plan_all, report, submit};
 use proto::{
-    internal::{CreateQueue, GrantTasks, JobSubmission, Reserve, command::Command as C},
+    internal::{CreateQueue, GrantTasks, JobSubmission, command::Command as C},
     v1::{AttemptKey, Cause, Ended, QueueSettings, report_item::Item},
 };
 use scheduler::{Applied, Event, State};
@@ -70,8 +70,8 @@ impl Grid {
 
     fn grant(&mut self, loads: &[Load]) {
         let planned = plan_all(&self.state);
-        if !planned.reservations.is_empty() {
-            self.apply(C::Reserve(Reserve { reservations: planned.reservations }));
+        for command in planned.reservations {
+            self.apply(command);
         }
         if planned.grants.is_empty() {
             return;

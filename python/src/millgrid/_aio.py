@@ -135,9 +135,16 @@ class AsyncJob:
         """The output of the job's tasks, line by line; options are those of `Job.logs`."""
         return _iterate(lambda: self.sync.logs(index, **options))
 
-    async def cancel(self, indexes: str | int | range | None = None, *, reason: str = "", cascade: bool = False) -> int:
+    async def cancel(
+        self,
+        indexes: str | int | range | None = None,
+        *,
+        reason: str = "",
+        cascade: bool = False,
+        grace: Time | None = None,
+    ) -> int:
         """Cancels the job, or some of its tasks; returns how many tasks that were."""
-        return await asyncio.to_thread(self.sync.cancel, indexes, reason=reason, cascade=cascade)
+        return await asyncio.to_thread(self.sync.cancel, indexes, reason=reason, cascade=cascade, grace=grace)
 
     async def retry(self, indexes: str | int | range | None = None, **options: Any) -> AsyncJob:
         """New attempts for ended tasks; options are those of `Job.retry`."""

@@ -333,17 +333,27 @@ class Job:
 
     # Changing the job
 
-    def cancel(self, indexes: str | int | range | None = None, *, reason: str = "", cascade: bool = False) -> int:
+    def cancel(
+        self,
+        indexes: str | int | range | None = None,
+        *,
+        reason: str = "",
+        cascade: bool = False,
+        grace: Time | None = None,
+    ) -> int:
         """Cancels the job, or some of its tasks; ended ones stay as they are.
 
         Args:
             cascade: Also all jobs that wait for this one, and those that wait for them.
+            grace: Kill running tasks after this time at the latest, also those that are stopping already; at most `1h`.
         Returns:
             How many tasks were cancelled or asked to stop.
         """
         request = jobs.CancelJobRequest(
             request_id=request_id(), job_id=self.id, ranges=_selection(indexes), reason=reason, cascade=cascade
         )
+        if grace is not None:
+            request.grace.CopyFrom(Duration() if not grace or grace in ("0", "0s") else grammar.duration("grace", grace))
         return self._client._grid.call(CANCEL_JOB, request).cancelled
 
     def retry(

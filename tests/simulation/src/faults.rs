@@ -1,5 +1,7 @@
 //! The choice and timing of injected faults.
 
+mod reservations;
+
 use bytes::Bytes;
 use proto::internal::{Caller, Command, FireSchedule, NoteSilence, WorkerReport, command};
 use proto::v1::{AttemptKey, Report, ReportItem, Role, RunTrigger};
@@ -216,7 +218,10 @@ pub(crate) fn tamper(plant: Option<Plant>, data: &Bytes, state: &State) -> Optio
                     *command = Command { command: Some(command::Command::WorkerReport(mistaken)) };
                 }
             }
-            _ => {}
+            Some(other) => {
+                repeats.extend(reservations::tamper(plant, other, state).map(|next| Command { command: Some(next) }))
+            }
+            None => {}
         }
     }
     entry.commands.extend(repeats);

@@ -22,6 +22,8 @@ pub(crate) const GUARANTEE: u64 = 2;
 pub(crate) const NODES_LABEL: &str = "nodes";
 /// The beginning of the names of jobs of which each slot may have only one.
 pub(crate) const SLOT_PREFIX: &str = "slot of ";
+/// The exit code with which a `sleep` job asks for a requeue.
+pub(crate) const REQUEUE_EXIT: u32 = 85;
 /// Each client's schedules. Only the last one is also run by hand, backfilled and deleted.
 const SCHEDULES: [&str; 3] = ["steady", "changed", "manual"];
 
@@ -46,6 +48,7 @@ pub(crate) fn add(request: &mut Request, occasion: &Occasion, random: &mut Rando
     match request {
         Request::SubmitJob(submit) => submit.spec.iter_mut().for_each(|spec| vary_job(spec, occasion, random)),
         Request::SetQueue(set) => set.settings.iter_mut().for_each(|settings| vary_queue(settings, random)),
+        Request::CancelJob(cancel) => cancel.grace = random.chance(300).then(|| prost_duration(random.skewed(2_000))),
         Request::GetJob(read) => {
             // A grid may begin with older rules, so the queue and the schedules are asked for again and again.
             *request = match random.below(100) {
@@ -90,6 +93,7 @@ fn vary_queue(settings: &mut QueueSettings, random: &mut Random) {
     settings.preemptible = Some(random.chance(500));
     settings.min_run = Some(prost_duration(random.skewed(2_000)));
     settings.max_grace = Some(prost_duration(random.skewed(3_000)));
+    settings.patience = random.chance(300).then(|| prost_duration(random.skewed(10_000)));
     settings.preempt_after = random.chance(300).then(|| prost_duration(random.skewed(2_000)));
 }
 

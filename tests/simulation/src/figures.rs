@@ -51,6 +51,10 @@ pub struct Figures {
     pub evictions: u64,
     /// Slots that had a run.
     pub slots: u64,
+    /// Machines that pools started.
+    pub launches: u64,
+    /// Jobs that a task submitted and waited for.
+    pub nested: u64,
     /// Changes of leader.
     pub leaders: u64,
 }
@@ -82,6 +86,8 @@ impl AddAssign for Figures {
         self.gangs += other.gangs;
         self.evictions += other.evictions;
         self.slots += other.slots;
+        self.launches += other.launches;
+        self.nested += other.nested;
         self.leaders += other.leaders;
     }
 }
@@ -96,7 +102,7 @@ impl fmt::Display for Figures {
              {} twice; {} fenced; {} reads checked; {} digests equal, {} of whole states; {} minutes fair, {} repaid; \
              {} jobs moved to the history, {} reads of it, {} segments fetched; {} disks lost, {} \
              replaced; {} jobs removed, {} requeues, {} events sent; {} multi-node grants, {} evictions, {} slots \
-             run; {} leaders",
+             run, {} launches, {} nested jobs; {} leaders",
             self.seeds,
             self.simulated_ms as f64 / 60_000.0,
             self.faults.len(),
@@ -122,6 +128,8 @@ impl fmt::Display for Figures {
             self.gangs,
             self.evictions,
             self.slots,
+            self.launches,
+            self.nested,
             self.leaders,
         )
     }

@@ -31,6 +31,9 @@ pub use world::{Run, World};
 
 /// Runs one seed: a time with faults, then healing, then the wait for every job's end.
 pub fn run(seed: u64, plant: Option<Plant>) -> Run {
+    if plant.is_some_and(Plant::needs_shared_grid) {
+        return play(Scenario::SharedGrid, seed, 0, plant);
+    }
     World::new(seed, plant).run()
 }
 

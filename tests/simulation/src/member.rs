@@ -382,8 +382,8 @@ impl Process {
             Effect::Applied { index } => {
                 let _ = self.replica.step(replication::Input::Applied { index });
             }
-            // Audit lines and fleet orders are not simulated.
-            Effect::Audit(_) | Effect::Fleet(_) => {}
+            // Audit lines are not simulated.
+            Effect::Audit(_) => {}
             _ => wishes.push(Wish::Core(output, self.core.applied_index())),
         }
     }

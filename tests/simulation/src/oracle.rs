@@ -70,6 +70,10 @@ pub(crate) struct Oracle {
     /// The job of each slot that has had a run, by the job's name.
     pub(crate) slots: BTreeMap<String, u64>,
     newest_job: u64,
+    /// The log time of each grant.
+    pub(crate) granted_ms: BTreeMap<Key, u64>,
+    /// The attempts that were asked to stop.
+    stopping: BTreeSet<Key>,
     /// Acknowledged submits: request id -> job.
     pub(crate) acknowledged: BTreeMap<String, u64>,
     pub(crate) violation: Option<Violation>,
@@ -99,6 +103,8 @@ impl Oracle {
             staged: BTreeSet::new(),
             slots: BTreeMap::new(),
             newest_job: 0,
+            granted_ms: BTreeMap::new(),
+            stopping: BTreeSet::new(),
             acknowledged: BTreeMap::new(),
             violation: None,
             checks: 0,
@@ -235,6 +241,7 @@ impl Oracle {
                     }
                     self.task_ended((*key).into(), *end);
                 }
+                Event::Granted { key, .. } => _ = self.granted_ms.insert((*key).into(), self.state.time_ms()),
                 Event::Published { key, .. } => self.task_ended((*key).into(), End::Succeeded),
                 Event::SegmentCut { number, data, .. } => {
                     let archive = Archive::read(*number, data).expect("what was cut can be read");

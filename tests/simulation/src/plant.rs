@@ -44,6 +44,20 @@ pub enum Plant {
     GuaranteeIgnored,
     /// A slot is proposed a second time, in a way that the rules don't recognize as a repeat.
     SlotFiredTwice,
+    /// Reserved room is kept from a higher tier.
+    ReservationUnyielding,
+    /// A multi-node job that asks for a requeue keeps a reservation.
+    TurnKept,
+    /// Reserved room is kept from a job for which a task in the way waits.
+    ParentIgnored,
+    /// Room stands idle for as long as a task without a time limit runs.
+    PatienceIgnored,
+    /// A reservation loses its age when it moves, so its patience never grows.
+    ReservationAgeless,
+    /// A pool replaces an idle machine while any job has a reservation.
+    MachinesReplaced,
+    /// Explanations come from a state that is half a minute old.
+    StaleExplanation,
 }
 
 impl Plant {
@@ -58,6 +72,12 @@ impl Plant {
                 | Self::SessionsOutlive
                 | Self::MachinesIgnored
         ) || self.needs_features()
+            || self.needs_shared_grid()
+    }
+
+    /// Whether the bug is one of reserved room, which [`crate::Scenario::SharedGrid`] checks.
+    pub(crate) fn needs_shared_grid(self) -> bool {
+        (Self::ReservationUnyielding..=Self::StaleExplanation).contains(&self)
     }
 
     /// Whether the bug shows only with multi-node jobs, preemption or schedules.

@@ -1,5 +1,7 @@
 //! Scripted runs, each of which shows one promise. The invariants of the random runs hold in them too.
 
+mod shared_grid;
+
 use clap::ValueEnum;
 use proto::internal::call_request::Request;
 use proto::v1::{
@@ -31,6 +33,8 @@ pub enum Scenario {
     Slots,
     /// One clock after the other is 300 days ahead, then all three are for 5 s, and only the slots that are due fire.
     WrongClock,
+    /// Random work of all kinds shares fixed workers and a pool, and reserved room follows its rule.
+    SharedGrid,
 }
 
 impl Scenario {
@@ -45,6 +49,7 @@ impl Scenario {
             Self::FixedDemand => fixed_demand(world),
             Self::Slots => killed_leaders(world, slots),
             Self::WrongClock => wrong_clock(world),
+            Self::SharedGrid => shared_grid::play(world),
         }
     }
 }
@@ -78,8 +83,6 @@ fn evictions(world: &mut World) -> Result<(), Stopped> {
 }
 
 fn fixed_demand(world: &mut World) -> Result<(), Stopped> {
-    let array =
-        |tasks: u64| Some(TaskArray { ranges: vec![IndexRange { first: 1, last: tasks, step: 1 }], rows: None });
     create_queue(world, "lowest", preemptible(-5))?;
     world.submit(JobSpec { array: array(50), ..task("filler", "lowest", 500, ENDLESS_SECONDS) })?;
     for queue in ["a", "b", "c", "d"] {
@@ -168,6 +171,10 @@ fn create_queue(world: &mut World, name: &str, settings: QueueSettings) -> Resul
 fn task(name: &str, queue: &str, cpu_milli: u64, seconds: u64) -> JobSpec {
     let resources = Some(Resources { cpu_milli, ..Resources::default() });
     JobSpec { queue: queue.to_owned(), resources, ..sleeper(name, seconds) }
+}
+
+fn array(tasks: u64) -> Option<TaskArray> {
+    Some(TaskArray { ranges: vec![IndexRange { first: 1, last: tasks, step: 1 }], rows: None })
 }
 
 fn has_succeeded(world: &World, job: u64) -> bool {

@@ -16,6 +16,8 @@ use crate::member::wall;
 pub(crate) struct Worker {
     pub(crate) name: String,
     pub(crate) capacity: Capacity,
+    /// The pool that has started the machine, if one has.
+    pub(crate) pool: Option<String>,
     /// The worker's zone, if it runs multi-node jobs.
     pub(crate) zone: Option<&'static str>,
     pub(crate) agent: Option<Core>,
@@ -55,6 +57,7 @@ pub(crate) struct Process {
     pub(crate) exit_code: i32,
     /// The process doesn't exit by itself before this time.
     pub(crate) lasts_until_us: u64,
+    pub(crate) started_us: u64,
 }
 
 impl Worker {
@@ -64,6 +67,7 @@ impl Worker {
             name: format!("worker-{number}"),
             capacity,
             zone: None,
+            pool: None,
             agent: None,
             incarnation: 0,
             machine: 0,
@@ -113,9 +117,10 @@ impl Worker {
         let labels = self
             .zone
             .into_iter()
-            .flat_map(|zone| [(proto::gang::LABEL, "on"), (proto::archives::LABEL, "on"), ("zone", zone)]);
+            .flat_map(|zone| [(proto::gang::LABEL, "on"), (proto::archives::LABEL, "on"), ("zone", zone)])
+            .chain(self.pool.as_ref().map(|_| ("machine", &*self.name)));
         let settings = Settings {
-            pool: "local".to_owned(),
+            pool: self.pool.as_deref().unwrap_or("local").to_owned(),
             labels: labels.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
             capacity: self.capacity,
             version: "0.2.0".to_owned(),

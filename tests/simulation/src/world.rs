@@ -4,6 +4,7 @@ mod calls;
 mod clients;
 mod disks;
 mod extras;
+mod fleet;
 mod history;
 mod members;
 mod script;
@@ -66,7 +67,7 @@ pub(crate) enum Event {
     SnapshotArrives { from: usize, boot: u64, message: PeerMessage, content: Vec<u8> },
     SnapshotReport { member: usize, boot: u64, to: u64, delivered: bool },
     Digested { member: usize, boot: u64, index: u64, digest: [u8; 32], took_ms: u64 },
-    Calendar { member: usize, boot: u64, input: Box<Input> },
+    Answer { member: usize, boot: u64, input: Box<Input> },
     Report { to: usize, report: Box<MemberReport> },
     Up { call: CallId, up: Up },
     Down { call: CallId, down: Down },
@@ -315,7 +316,7 @@ impl World {
             | Event::Synced { member, .. }
             | Event::Stored { member, .. }
             | Event::Digested { member, .. }
-            | Event::Calendar { member, .. }
+            | Event::Answer { member, .. }
             | Event::Report { to: member, .. }
             | Event::SnapshotReport { member, .. }
             | Event::Peer { to: member, .. } => self.members[*member].paused_until_us,
@@ -366,7 +367,7 @@ impl World {
             | Event::Synced { member, boot }
             | Event::Stored { member, boot, .. }
             | Event::Digested { member, boot, .. }
-            | Event::Calendar { member, boot, .. }
+            | Event::Answer { member, boot, .. }
             | Event::SnapshotReport { member, boot, .. }
             | Event::VoterDies { member, boot }
                 if !self.runs(member, boot) => {}
@@ -389,7 +390,7 @@ impl World {
                 self.members[member].tell_core(Input::Digested { index, digest, took_ms }, self.now_us);
                 self.drive_member(member);
             }
-            Event::Calendar { member, input, .. } => {
+            Event::Answer { member, input, .. } => {
                 self.members[member].tell_core(*input, self.now_us);
                 self.drive_member(member);
             }

@@ -63,6 +63,9 @@ pub struct Settings {
     /// How long this queue's jobs wait before they evict others; `auto` waits only while a pool can grow for them, for two boot times [new queues: auto]
     #[arg(long, value_name = "TIME", value_parser = wait, allow_hyphen_values = true)]
     preempt_after: Option<Wait>,
+    /// How long room that is reserved for this queue's jobs stands idle beside a task without a time limit; at most 365d [new queues: 15m]
+    #[arg(long, value_name = "TIME", value_parser = numbers::span, allow_hyphen_values = true)]
+    patience: Option<Duration>,
 }
 
 /// The value of `--preempt-after`.
@@ -149,6 +152,7 @@ impl Settings {
             preemptible: (self.preemptible || self.no_preemptible).then_some(self.preemptible),
             min_run: self.min_run.map(proto_duration),
             max_grace: self.max_grace.map(proto_duration),
+            patience: self.patience.map(proto_duration),
             preempt_after: match self.preempt_after {
                 Some(Wait::Fixed(time)) => Some(proto_duration(time)),
                 Some(Wait::Auto) | None => None,

@@ -92,6 +92,7 @@ impl Permission {
             preemptible,
             min_run,
             max_grace,
+            patience,
             paused: _,
             draining: _,
             max_queued: _,
@@ -103,7 +104,7 @@ impl Permission {
         let preemption = tier.is_some()
             || preemptible.is_some()
             || auto_preempt_after
-            || [preempt_after, min_run, max_grace].iter().any(Option::is_some);
+            || [preempt_after, min_run, max_grace, patience].iter().any(Option::is_some);
         let moves_shares = preemption || weight.is_some() || guarantees.iter().chain(&caps).any(Option::is_some);
         if moves_shares { Self::Share(asked.name.clone()) } else { Self::Operate(asked.name.clone()) }
     }

@@ -175,8 +175,9 @@ pub(crate) fn cancel(context: &Context, asker: &Asker, mut request: v1::CancelJo
         let need = Permission::Jobs(Action::Stop, state.waiting_for(request.job_id));
         Rights::of(state, &asker.caller).check(&need, |job| state.whose(job))?;
     }
+    let max_grace_ms = submission::duration_ms(request.grace.as_ref(), "grace")?;
     let v1::CancelJobRequest { job_id, reason, cascade, .. } = request;
-    Ok(Command::CancelTasks(CancelTasks { request: stamp, job_id, tasks, reason, cascade }))
+    Ok(Command::CancelTasks(CancelTasks { request: stamp, job_id, tasks, reason, cascade, max_grace_ms }))
 }
 
 pub(crate) fn retry(

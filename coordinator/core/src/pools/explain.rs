@@ -12,7 +12,7 @@ pub(crate) fn explain(context: &Context, needs: &Needs, explanation: &mut Explan
     use WaitReason as R;
     let (cpu, memory, gpu, scratch) = (R::ResourcesCpu, R::ResourcesMemory, R::ResourcesGpu, R::ResourcesScratch);
     let for_room = [R::NoWorkers, R::NoCapacity, cpu, memory, gpu, scratch, R::Constraint, R::WorkerDraining, R::Gang];
-    if !explanation.reasons.iter().any(|one| for_room.contains(&one.reason())) {
+    if !explanation.reasons.iter().any(|one| for_room.contains(&one.reason()) || one.workers > 0) {
         return;
     }
     let is_gang = context.state().job(explanation.job_id).is_some_and(|job| job.nodes > 0);

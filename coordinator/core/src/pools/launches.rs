@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::internal::{AbandonLaunch, DrainWorker, StartMachines, command::Command};
+use proto::internal::{AbandonLaunch, StartMachines, command::Command};
 use scheduler::{GangDemand, MachineView, Offer, WantedLaunch};
 
 use super::{
@@ -82,8 +82,9 @@ impl Launches {
 pub(super) fn clear(context: &mut Context, needs: &mut Needs, looks: &[Look]) {
     for (name, job) in needs.gangs().displaced.clone() {
         let found = looks.iter().find_map(|look| Some((look, look.kept().find(|machine| machine.name == name)?)));
-        if let Some((look, machine)) = found {
-            displace(context, needs, look, machine, job);
+        if let Some((look, machine)) = found.filter(|(_, machine)| machine.idle || machine.session.is_none()) {
+            let reason = format!("multi-node job {job} needs its place in the pool");
+            needs.replace(context, (&look.name, look.count()), &machine.name, &reason);
         }
     }
 }
@@ -103,26 +104,6 @@ pub(super) fn start(context: &mut Context, needs: &mut Needs, looks: &[Look], yi
     let start = StartMachines { pool, first: context.state().next_machine(), count, group, zone, job_id: job };
     context.propose_urgent(Command::StartMachines(start), Waiter::Nobody);
     true
-}
-
-/// Retires a machine, or drains it if it has work. The pool stops a drained machine once it is idle.
-fn displace(context: &mut Context, needs: &mut Needs, look: &Look, machine: &MachineView, job: u64) {
-    let reason = format!("multi-node job {job} needs its place in the pool");
-    match machine.worker.clone().filter(|_| machine.session.is_some() && !machine.idle) {
-        Some(worker) => {
-            needs.decide(
-                context,
-                &look.name,
-                (look.count(), look.count()),
-                format!("{} drains: {reason}", machine.name),
-            );
-            context.propose_urgent(
-                Command::DrainWorker(DrainWorker { worker, reason, ..DrainWorker::default() }),
-                Waiter::Nobody,
-            );
-        }
-        None => needs.replace(context, (&look.name, look.count()), &machine.name, &reason),
-    }
 }
 
 /// Proposes to retire the whole launch of a machine that has failed, and to rest its zone.

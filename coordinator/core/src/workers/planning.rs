@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use proto::internal::{AssignPublications, Entry, GrantRun, GrantTasks, Preempt, Reserve, Tick, command::Command};
+use proto::internal::{AssignPublications, Entry, GrantRun, GrantTasks, Preempt, Tick, command::Command};
 use scheduler::Cursor;
 
 use crate::{core::context::Context, limits, raft::proposals::Waiter, workers::locality::Caches};
@@ -133,8 +133,7 @@ impl Planning {
         self.planned(plan.cursor, plan.finished, proposes);
         self.wake_ms = self.wake_ms.into_iter().chain(plan.wake_ms).min();
         self.granted_tasks += plan.gangs.iter().map(|gang| gang.sessions.len() as u64).sum::<u64>();
-        let gangs = plan.gangs.into_iter().map(Command::GrantGang);
-        for command in gangs.chain(plan.gang_reservations.into_iter().map(Command::ReserveGang)) {
+        for command in plan.gangs.into_iter().map(Command::GrantGang) {
             self.flying += 1;
             context.propose_urgent(command, Waiter::Plan);
         }
@@ -146,10 +145,9 @@ impl Planning {
             self.flying += 1;
             context.propose_urgent(Command::Preempt(plan.preempt), Waiter::Plan);
         }
-        if !plan.reservations.is_empty() {
+        for command in plan.reservations {
             self.flying += 1;
-            let reserve = Reserve { reservations: plan.reservations };
-            context.propose_urgent(Command::Reserve(reserve), Waiter::Plan);
+            context.propose_urgent(command, Waiter::Plan);
         }
         if !plan.publications.is_empty() {
             self.flying += 1;

@@ -26,6 +26,9 @@ pub(super) struct Stopped {
 
 impl State {
     pub(crate) fn admit_cancel(&self, cancel: &CancelTasks) -> Result<(), Rejection> {
+        if cancel.max_grace_ms > Some(limits::LONGEST_MAX_GRACE_MS) {
+            return Err(Rejection::invalid("grace", "the time must be between 0 and an hour"));
+        }
         match self.jobs.get(cancel.job_id) {
             Some(job) => {
                 admit_selection(job, &cancel.tasks).and_then(|()| job.admit_all_nodes(&cancel.tasks, "cancel"))
@@ -74,7 +77,11 @@ impl Step<'_> {
         let (stopped, note) = match open.map(|job| selected(job, &cancel.tasks)) {
             None => (Stopped::default(), Note::JobEnded),
             Some(spans) => {
-                let stopped = self.stop(id, &spans);
+                let mut stopped = self.stop(id, &spans);
+                if let Some(max_grace_ms) = cancel.max_grace_ms {
+                    self.hurry(cancel, max_grace_ms);
+                    stopped.count += std::mem::take(&mut stopped.asked_before);
+                }
                 let whole = cancel.tasks.is_empty();
                 if cancel.cascade && whole {
                     self.cancel_dependents(id);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::{
-    internal::{JobSubmission, Preempt, RequeueTasks, preempt},
+    internal::{CancelTasks, JobSubmission, OrdinalRange, Preempt, RequeueTasks, preempt},
     v1::{AttemptKey, Cause},
 };
 
@@ -13,8 +13,8 @@ use super::{
     ends::Ending,
 };
 use crate::{
-    Event, Outcome, Rejection, State,
-    job::{Job, Kill, Phase},
+    Event, Feature, Outcome, Rejection, State,
+    job::{Fact, Job, Kill, Phase},
     limits,
     preemption::{Claim, Eviction, Grounds, Staying},
     queue::{DEFAULT, Load},
@@ -49,6 +49,14 @@ impl State {
         Rejection::at_most("claims", count(|claim| claim.sessions.len()), most, "the entry claims room for {} tasks")
     }
 
+    /// Whether a requeue holds although its attempt failed before the signal. Jobs ask for one as their time runs out.
+    fn outlasts(&self, key: &AttemptKey, fact: &Fact) -> bool {
+        let has_failed = fact.cause != Cause::ExitCode || fact.exit_code != 0;
+        self.has(Feature::TighterStops)
+            && has_failed
+            && (fact.cause == Cause::TimeLimit || self.max_grace_ms(key).is_none())
+    }
+
     /// Refuses a job that may run only once, if its queue's tasks may be evicted.
     pub(super) fn admit_preemptible(&self, job: &JobSubmission) -> Result<(), Rejection> {
         let name = if job.queue.is_empty() { DEFAULT } else { &job.queue };
@@ -81,7 +89,10 @@ impl State {
         job.admit_all_nodes(&requeue.tasks, "requeue")?;
         // Tasks that are being evicted or requeued already make no difference: they end as the caller wants.
         let stays = |ordinal: &u32| job.records[ordinal].lease().and_then(|lease| lease.kill);
-        if leased(job, requeue).iter().any(|ordinal| stays(ordinal).is_none_or(|kill| kill.cause == Cause::Preempted)) {
+        if leased(job, &requeue.tasks)
+            .iter()
+            .any(|ordinal| stays(ordinal).is_none_or(|kill| kill.cause == Cause::Preempted))
+        {
             return Ok(());
         }
         let tasks = if requeue.tasks.is_empty() { "tasks" } else { "selected tasks" };
@@ -90,8 +101,8 @@ impl State {
 }
 
 /// The ordinals of the selected tasks that have a lease.
-fn leased(job: &Job, requeue: &RequeueTasks) -> BTreeSet<u32> {
-    let spans = selected(job, &requeue.tasks);
+fn leased(job: &Job, tasks: &[OrdinalRange]) -> BTreeSet<u32> {
+    let spans = selected(job, tasks);
     let within = spans.iter().flat_map(|span| job.records.range(span.first..span.end).filter(|(at, _)| span.has(**at)));
     within.filter(|(_, record)| record.lease().is_some()).map(|(ordinal, _)| *ordinal).collect()
 }
@@ -236,33 +247,46 @@ impl Step<'_> {
         let by = jobs.get(claimant).expect("it was looked up").terms.queue.clone();
         let job = jobs.get_mut(id).expect("it was looked up");
         let queue = queues.get_mut(&job.terms.queue).expect("a job's queue exists");
-        queue.losses.evictions += 1;
-        let extra = job.extra_mut();
-        extra.losses.evictions += 1;
-        extra.evicted_for = claimant;
+        // An attempt that is stopping anyway only loses some of its grace.
+        if ordinals.iter().any(|ordinal| job.records[ordinal].lease().is_some_and(|lease| lease.kill.is_none())) {
+            queue.losses.evictions += 1;
+            let extra = job.extra_mut();
+            extra.losses.evictions += 1;
+            extra.evicted_for = claimant;
+        }
         let eviction = Eviction { claimant, by, since_ms: *time_ms, max_grace_ms: queue.policy.max_grace_ms };
         self.ask_to_yield(id, ordinals.iter().copied(), &eviction);
     }
 
     pub fn requeue_tasks(&mut self, requeue: &RequeueTasks) -> Outcome {
-        let ordinals = leased(self.state.jobs.get(requeue.job_id).expect("it was looked up"), requeue);
+        let ordinals = leased(self.state.jobs.get(requeue.job_id).expect("it was looked up"), &requeue.tasks);
         let by = requeue.request.as_ref().map_or("", |request| cut(&request.owner, limits::NAME_BYTES)).into();
         let eviction = Eviction { claimant: 0, by, since_ms: self.state.time_ms, max_grace_ms: 0 };
         self.ask_to_yield(requeue.job_id, ordinals, &eviction);
         Outcome::Job(requeue.job_id)
     }
 
-    /// Asks leased tasks of a job to stop with the cause `preempted`, unless they are stopping already.
+    /// Bounds the grace of the tasks that a cancel has stopped.
+    pub(super) fn hurry(&mut self, cancel: &CancelTasks, max_grace_ms: u64) {
+        let ordinals = leased(self.state.jobs.get(cancel.job_id).expect("it was looked up"), &cancel.tasks);
+        let by = cancel.request.as_ref().map_or("", |request| cut(&request.owner, limits::NAME_BYTES)).into();
+        let bound = Eviction { claimant: 0, by, since_ms: self.state.time_ms, max_grace_ms: max_grace_ms.max(1) };
+        self.ask_to_yield(cancel.job_id, ordinals, &bound);
+    }
+
+    /// Asks leased tasks of a job to stop with the cause `preempted`, or tightens a stop that has begun.
     fn ask_to_yield(&mut self, id: u64, ordinals: impl IntoIterator<Item = u32>, eviction: &Eviction) {
         let State { jobs, index, .. } = &mut *self.state;
         let job = jobs.get_mut(id).expect("it was looked up");
         for ordinal in ordinals {
             let record = job.records.get_mut(&ordinal).expect("it was listed");
             let key = AttemptKey { job_id: id, ordinal, attempt: record.attempt };
-            let Some(lease) = record.lease_mut().filter(|lease| lease.kill.is_none()) else { continue };
-            lease.kill = Some(Kill { index: *index, cause: Cause::Preempted });
-            self.events.push(Event::KillAsked { session: lease.session, key, cause: Cause::Preempted });
-            record.evictions += u16::from(!eviction.is_requeue());
+            let tightens = eviction.tightens(record.eviction.as_deref());
+            let Some(lease) = record.lease_mut().filter(|lease| lease.kill.is_none() || tightens) else { continue };
+            let cause = lease.kill.map_or(Cause::Preempted, |kill| kill.cause);
+            let is_first = lease.kill.replace(Kill { index: *index, cause }).is_none();
+            self.events.push(Event::KillAsked { session: lease.session, key, cause });
+            record.evictions += u16::from(is_first && !eviction.is_requeue());
             record.eviction = Some(Box::new(eviction.clone()));
         }
         self.touch(id);
@@ -273,10 +297,12 @@ impl Step<'_> {
     pub(super) fn settle_eviction(&mut self, ending: &mut Ending) {
         let Ending { key, fact, killed, .. } = ending;
         // A worker of an older release reports any stop that it doesn't know as a cancel.
-        let was_stopped = matches!(fact.cause, Cause::Preempted | Cause::Cancelled | Cause::Gang);
+        let mut was_stopped = matches!(fact.cause, Cause::Preempted | Cause::Cancelled | Cause::Gang);
         if *killed == Some(Cause::Preempted) {
             if was_stopped || matches!(fact.cause, Cause::WorkerLost | Cause::SpotReclaimed) {
                 self.count_lost_cpu(key, fact.cpu_ms);
+            } else if self.state.outlasts(key, fact) {
+                was_stopped = true;
             } else {
                 *killed = None;
             }

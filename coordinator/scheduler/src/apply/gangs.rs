@@ -13,7 +13,7 @@ use proto::{
 
 use super::Step;
 use crate::{
-    Event, GangReservation, Outcome, State,
+    Event, Feature, GangReservation, Outcome, State,
     job::{Gang, Job},
     session::Session,
 };
@@ -80,7 +80,7 @@ impl Step<'_> {
 
     pub fn reserve_gang(&mut self, reserve: &ReserveGang) -> Outcome {
         let state = &mut *self.state;
-        if reserve.job_id == 0 {
+        if reserve.job_id == 0 || state.has(Feature::Reservations) {
             return Outcome::Count(state.gang_reservations.remove(reserve.pool.as_str()).is_some().into());
         }
         let is_there = |session: &Session| session.about.pool == reserve.pool && session.about.zone() == reserve.zone;

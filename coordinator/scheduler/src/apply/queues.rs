@@ -116,6 +116,15 @@ pub(super) fn has_newer_fields(command: &Command) -> bool {
     }
 }
 
+pub(super) fn sets_patience(command: &Command) -> bool {
+    match command {
+        Command::CreateQueue(CreateQueue { settings, .. }) | Command::SetQueue(SetQueue { settings, .. }) => {
+            settings.is_some_and(|settings| settings.patience.is_some())
+        }
+        _ => false,
+    }
+}
+
 pub(super) fn admit_name(name: &str) -> Result<(), Rejection> {
     let letter = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
     let good = (1..=limits::QUEUE_NAME_BYTES).contains(&name.len())

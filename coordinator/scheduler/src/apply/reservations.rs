@@ -1,12 +1,42 @@
 //! Reservations of capacity for jobs that fit nowhere now. They are replicated, so that a new leader keeps them.
 
-use proto::internal::Reserve;
+use std::sync::Arc;
+
+use proto::internal::{ChangeReservations, Reservation, Reserve};
 
 use super::Step;
-use crate::{Outcome, job::Job, queue::Reservation, session::Session};
+use crate::{Feature, Outcome, State, job::Job, reservations::QueueReservation, session::Session};
+
+impl State {
+    /// Adds a reservation behind all others, in place of any that its job has.
+    pub(crate) fn add_reservation(&mut self, mut reservation: Reservation) {
+        self.release_reservation(reservation.job_id);
+        reservation.sessions.sort_unstable();
+        Arc::make_mut(&mut self.reservations).push(Reservation { since_ms: self.time_ms, ..reservation });
+    }
+
+    pub(crate) fn release_reservation(&mut self, job: u64) {
+        Arc::make_mut(&mut self.reservations).retain(|one| one.job_id != job);
+    }
+}
 
 impl Step<'_> {
+    /// A reservation gives no right that `apply` enforces, so a stale one is left to the next plan.
+    pub fn change_reservations(&mut self, change: &ChangeReservations) -> Outcome {
+        change.released.iter().for_each(|job| self.state.release_reservation(*job));
+        for stored in Arc::make_mut(&mut self.state.reservations) {
+            if let Some(moved) = change.moved.iter().find(|moved| moved.job_id == stored.job_id) {
+                stored.clone_from(moved);
+            }
+        }
+        change.added.iter().for_each(|added| self.state.add_reservation(added.clone()));
+        Outcome::Count((change.released.len() + change.moved.len() + change.added.len()) as u32)
+    }
+
     pub fn reserve(&mut self, reserve: &Reserve) -> Outcome {
+        if self.state.has(Feature::Reservations) {
+            return Outcome::Count(0);
+        }
         let mut count = 0;
         for asked in &reserve.reservations {
             let good = self.state.jobs.get(asked.job_id).is_some_and(Job::startable)
@@ -15,7 +45,8 @@ impl Step<'_> {
             if asked.sessions.is_empty() {
                 count += u32::from(queue.reservation.take().is_some());
             } else if good {
-                queue.reservation = Some(Reservation { job: asked.job_id, sessions: asked.sessions.as_slice().into() });
+                queue.reservation =
+                    Some(QueueReservation { job: asked.job_id, sessions: asked.sessions.as_slice().into() });
                 count += 1;
             }
         }

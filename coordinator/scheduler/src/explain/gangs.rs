@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proto::v1::{Reason, WaitReason};
 
 use super::{Pool, reason};
-use crate::{State, job::Job, requirements::Requirements, session::Session};
+use crate::{State, job::Job, plan::Barriers, requirements::Requirements, session::Session};
 
 /// The workers of one pool and zone that could run a node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,10 +18,24 @@ struct Count {
 impl State {
     /// The reasons why workers can't start a job, whether it has one task or several nodes.
     pub(super) fn reasons_of_placement(&self, id: u64, ask: &Requirements, pools: &[Pool]) -> Vec<Reason> {
-        let mut reasons = self.reasons_of_workers(id, ask, pools);
+        let barriers = self.barriers(id, ask);
+        let mut reasons = self.reasons_of_workers(id, ask, pools, &barriers);
         if ask.nodes > 0 {
-            reasons.splice(0..0, self.reason_of_sites(id, ask));
+            reasons.splice(0..0, self.reason_of_sites(id, ask, &barriers));
+            // Some workers may have room, while the reserved ones would make up the rest.
+            if reasons.len() == 1 && !barriers.by_session.is_empty() {
+                reasons.extend(self.reasons_of_reserved_workers(barriers.by_session.values().copied()));
+            }
         }
+        if !reasons.is_empty() {
+            reasons.extend(
+                barriers
+                    .of_places
+                    .map(|barrier| barrier.reason(WaitReason::PoolAtMax, 0, "the pool's free places are")),
+            );
+        }
+        let limit = "what is left of its queue's limits, its quota or its licenses is";
+        reasons.extend(barriers.of_limit.map(|barrier| barrier.reason(WaitReason::QueueLimit, 0, limit)));
         reasons
     }
 
@@ -36,18 +50,18 @@ impl State {
 
     /// Whether some pool and zone has room for all nodes now.
     pub(super) fn has_room_for_gang(&self, ask: &Requirements) -> bool {
-        self.sites(0, ask).values().any(|count| count.free >= ask.nodes)
+        self.sites(0, ask, &self.barriers(0, ask)).values().any(|count| count.free >= ask.nodes)
     }
 
-    fn reason_of_sites(&self, id: u64, ask: &Requirements) -> Option<Reason> {
-        let (nodes, sites) = (ask.nodes, self.sites(id, ask));
+    fn reason_of_sites(&self, id: u64, ask: &Requirements, barriers: &Barriers) -> Option<Reason> {
+        let (nodes, sites) = (ask.nodes, self.sites(id, ask, barriers));
         if sites.values().any(|count| count.free >= nodes) {
             return None;
         }
-        let holder = |pool: &str| self.gang_reservation(pool).map(|kept| (kept.job, &*kept.zone));
-        let best = sites
-            .into_iter()
-            .max_by_key(|((pool, zone), count)| (holder(pool) == Some((id, *zone)), count.usable >= nodes, *count));
+        let reservations = self.reservations();
+        let reserved = reservations.iter().find(|one| one.job_id == id).map(|one| (&*one.pool, &*one.zone));
+        let best =
+            sites.into_iter().max_by_key(|(site, count)| (reserved == Some(*site), count.usable >= nodes, *count));
         let Some(((pool, zone), Count { free, usable })) = best else {
             return Some(reason(WaitReason::Gang, 0, format!("no worker could run any of its {nodes} nodes"), ""));
         };
@@ -56,11 +70,7 @@ impl State {
         if usable < nodes {
             detail += &format!(", which lacks {} worker(s)", nodes - usable);
         }
-        match holder(pool) {
-            Some((job, _)) if job == id => detail += "; it has reserved workers there",
-            Some((job, _)) => detail += &format!("; job {job} has the pool's reservation"),
-            None => {}
-        }
+
         let advice = match nodes.saturating_sub(usable) {
             0 => "it starts when running tasks end",
             missing if missing <= self.machines_to_come(pool, zone, ask) => "",
@@ -70,12 +80,9 @@ impl State {
     }
 
     /// The workers that could run a node of job `id`, by pool and zone.
-    fn sites(&self, id: u64, ask: &Requirements) -> BTreeMap<(&str, &str), Count> {
-        let reservations = self.reservations_by_session();
+    fn sites(&self, id: u64, ask: &Requirements, barriers: &Barriers) -> BTreeMap<(&str, &str), Count> {
         let has_room = |number: &u64, session: &Session| {
-            let kept = reservations.get(number).filter(|job| self.is_kept_from(id, **job));
-            let kept = kept.and_then(|job| self.jobs.get(*job)).map(|job| *job.terms.shape()).unwrap_or_default();
-            ask.shape().fits(&session.room_for(id).less(&kept))
+            ask.shape().fits(&session.room_for(id)) && !barriers.by_session.contains_key(number)
         };
         let mut sites: BTreeMap<_, Count> = BTreeMap::new();
         for (number, session) in self.sessions.iter().filter(|(_, session)| session.could_run_node(ask)) {
@@ -84,16 +91,6 @@ impl State {
             count.free += u32::from(has_room(number, session));
         }
         sites
-    }
-
-    /// The job that each reserved worker is kept for. A queue's reservation comes before a pool's, and the first queue's
-    /// before the others.
-    pub(super) fn reservations_by_session(&self) -> BTreeMap<u64, u64> {
-        let of_pools = self.gang_reservations.keys().filter_map(|pool| self.gang_reservation(pool));
-        let of_queues = self.queues.values().rev().filter_map(|queue| queue.reservation.as_ref());
-        let all = of_pools.map(|kept| (kept.job, &kept.sessions[..]));
-        let all = all.chain(of_queues.map(|kept| (kept.job, &kept.sessions[..])));
-        all.flat_map(|(job, sessions)| sessions.iter().map(move |session| (*session, job))).collect()
     }
 
     /// One sentence about a multi-node job that has workers or has failed; `None` for any other job.

@@ -113,7 +113,7 @@ fn tasks(count: usize) -> String {
 }
 
 /// A time, rounded up to seconds, or from two minutes on to minutes.
-fn span(milliseconds: u64) -> String {
+pub(super) fn span(milliseconds: u64) -> String {
     match milliseconds.div_ceil(1_000) {
         seconds @ ..120 => format!("{seconds} s"),
         seconds => format!("{} min", seconds.div_ceil(60)),

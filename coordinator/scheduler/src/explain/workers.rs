@@ -7,9 +7,10 @@ use proto::v1::{Reason, WaitReason};
 use super::{Pool, feasible, reason};
 use crate::{
     State,
+    plan::{Barrier, Barriers},
     requirements::{Requirements, Unmet},
     session::Session,
-    shape::{Resource, Shape},
+    shape::Resource,
 };
 
 /// The reason why one worker can't start a task.
@@ -30,15 +31,15 @@ enum Obstacle {
     OldWorker,
     /// The worker waits until its old keeper has no tasks.
     Upgrading,
-    /// The worker's free capacity is reserved for the job with this id.
-    Kept(u64),
+    /// The worker's free capacity is reserved for another job.
+    Kept(Barrier),
     /// The worker's free capacity belongs to the job with this id, for which tasks were evicted.
     Claimed(u64),
     Lacking(Vec<Resource>),
 }
 
 impl State {
-    fn obstacle(&self, id: u64, session: &Session, kept: Option<u64>, ask: &Requirements) -> Obstacle {
+    fn obstacle(&self, id: u64, session: &Session, kept: Option<Barrier>, ask: &Requirements) -> Obstacle {
         if session.draining.is_some() {
             return Obstacle::Draining;
         }
@@ -71,25 +72,17 @@ impl State {
         if !ask.shapes.iter().any(|shape| shape.fits(&session.room_for(id))) {
             return Obstacle::Claimed(session.claims[0].job);
         }
-        match kept {
-            Some(kept) if self.is_kept_from(id, kept) && !self.fits_beside(kept, &free, ask) => Obstacle::Kept(kept),
-            Some(_) | None => Obstacle::None,
-        }
-    }
-
-    /// Whether a reservation keeps job `id` out: it is for another job, which `id` doesn't precede in the same queue.
-    pub(super) fn is_kept_from(&self, id: u64, kept: u64) -> bool {
-        kept != id && !self.stands_before(id, kept)
-    }
-
-    /// Whether a task fits beside the reserved capacity. (A task with a time limit may be backfilled even if not.)
-    fn fits_beside(&self, kept: u64, free: &Shape, ask: &Requirements) -> bool {
-        let Some(job) = self.jobs.get(kept) else { return true };
-        ask.shapes.iter().any(|shape| shape.fits(&free.less(job.terms.shape())))
+        kept.map_or(Obstacle::None, Obstacle::Kept)
     }
 
     /// The obstacles of all workers, grouped and counted; empty if some worker could start a task now.
-    pub(super) fn reasons_of_workers(&self, id: u64, ask: &Requirements, pools: &[Pool]) -> Vec<Reason> {
+    pub(super) fn reasons_of_workers(
+        &self,
+        id: u64,
+        ask: &Requirements,
+        pools: &[Pool],
+        barriers: &Barriers,
+    ) -> Vec<Reason> {
         let all = self.sessions.len() as u32;
         if all == 0 {
             let detail = match feasible(&ask.shapes, pools) {
@@ -98,16 +91,16 @@ impl State {
             };
             return vec![reason(WaitReason::NoWorkers, 0, detail, "start a worker")];
         }
-        let reservations = self.reservations_by_session();
+
         let mut lacking: BTreeMap<Resource, (u32, u64)> = BTreeMap::new();
         let mut constraints: BTreeMap<String, u32> = BTreeMap::new();
-        let mut kept: BTreeMap<u64, u32> = BTreeMap::new();
+        let mut kept = Vec::new();
         let mut claimed: (u32, u64) = Default::default();
         let (mut draining, mut cordoned, mut quarantined, mut silent) = (0, 0, 0, 0);
         let (mut of_others, mut too_old, mut upgrading) = (0, 0, 0);
         let mut full: (u32, String) = Default::default();
         for (number, session) in &self.sessions {
-            match self.obstacle(id, session, reservations.get(number).copied(), ask) {
+            match self.obstacle(id, session, barriers.by_session.get(number).copied(), ask) {
                 Obstacle::None => return Vec::new(),
                 Obstacle::Draining => draining += 1,
                 Obstacle::Cordoned => cordoned += 1,
@@ -118,7 +111,7 @@ impl State {
                 Obstacle::OtherQueue => of_others += 1,
                 Obstacle::OldWorker => too_old += 1,
                 Obstacle::Upgrading => upgrading += 1,
-                Obstacle::Kept(job) => *kept.entry(job).or_default() += 1,
+                Obstacle::Kept(barrier) => kept.push(barrier),
                 Obstacle::Claimed(job) => claimed = (claimed.0 + 1, job),
                 Obstacle::Lacking(resources) => {
                     for resource in resources {
@@ -170,11 +163,7 @@ impl State {
             let advice = "they take new tasks when those started by the previous release have ended";
             reasons.push(reason(WaitReason::WorkerDraining, upgrading, detail, advice));
         }
-        for (job, workers) in kept {
-            let detail = format!("{}: reserved for job {job}, which is ahead of it", of(workers));
-            let advice = "set a `--time` limit, so that it can be backfilled before that job starts";
-            reasons.push(reason(WaitReason::Priority, workers, detail, advice));
-        }
+        reasons.extend(self.reasons_of_reserved_workers(kept));
         if claimed.0 > 0 {
             let detail =
                 format!("{}: tasks were evicted there for other jobs, such as job {}", of(claimed.0), claimed.1);

@@ -64,7 +64,7 @@ impl<'s> Planner<'s> {
 
     fn fill_ahead(&mut self, head: &Head<'s>, open: &[usize], depth: f64) {
         let (id, ask) = (head.turn.1, &head.bucket.ask);
-        let room = u64::from(self.pending(head)).min(self.room(head.bucket, ask.shape())).min(self.tasks as u64);
+        let room = u64::from(self.pending(head)).min(self.allowance(head, ask.shape())).min(self.tasks as u64);
         let mut hungry: Vec<(usize, usize)> = Vec::new();
         for worker in open {
             let one = &self.workers[*worker];
@@ -74,11 +74,8 @@ impl<'s> Planner<'s> {
             // A worker is topped up when half is gone: many small entries would cost more than they bring.
             let low = places >= 1.0 && one.ahead * 2 <= target && one.ahead < target;
             // On a worker with a reservation, another job's waiting tasks would take the reserved capacity.
-            if let Some(kept) = one.kept.as_ref().filter(|kept| kept.job != id) {
-                kept.mattered.set(true);
-                continue;
-            }
-            if !one.sated && low && ask.unmet(one.about).is_none() && self.runs(one, id) {
+            let is_open = || one.barrier(ask, &one.about.capacity, |held| held.holder.job == id).is_none();
+            if !one.sated && low && ask.unmet(one.about).is_none() && self.runs(one, id) && is_open() {
                 hungry.push((*worker, target - one.ahead));
             }
         }

@@ -1,16 +1,18 @@
 //! The placement of multi-node jobs. Such a job takes its turn in its queue like any other, and starts if one site (a
 //! zone of a pool) has room for all its nodes. Otherwise it reserves workers (module `reservations`).
 
-mod reservations;
-
-use std::{cell::OnceCell, cmp::Reverse, collections::BTreeMap, rc::Rc};
+use std::{
+    cell::OnceCell,
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+};
 
 use proto::internal::GrantGang;
 
-use super::{Planner, Tenure, lanes::Head, worker::Kept};
+use super::{Planner, Tenure, lanes::Head};
 use crate::{
-    GangReservation,
-    indexes::Bucket,
+    job::Job,
     requirements::{Constraint, Requirements},
     shape::Shape,
 };
@@ -19,11 +21,7 @@ use crate::{
 #[derive(Default)]
 pub(super) struct Gangs<'s> {
     pub grants: Vec<GrantGang>,
-    /// The buckets whose tasks this plan has left waiting for room so far. They come before the jobs that follow.
-    pub passed: Vec<&'s Bucket>,
-    /// The reservations as they are to be, by pool. One that this plan uses stays, so that every queue competes for its
-    /// pool in the next plan.
-    reserved: BTreeMap<&'s str, GangReservation>,
+
     /// The pool and zone of the machines that were started for waiting jobs, by job.
     launches: OnceCell<BTreeMap<u64, (&'s str, &'s str)>>,
     pool_sizes: OnceCell<BTreeMap<&'s str, u32>>,
@@ -36,11 +34,11 @@ type Search<'s> = (Shape, &'s str, &'s [Constraint]);
 
 /// The workers of one pool and zone that could hold a node, busy or not.
 #[derive(Debug, Clone)]
-struct Site<'s> {
-    pool: &'s str,
-    zone: &'s str,
-    /// Positions among the planner's workers.
-    workers: Vec<usize>,
+pub(super) struct Site<'s> {
+    pub pool: &'s str,
+    pub zone: &'s str,
+    /// Positions among the planner's workers, in ascending order.
+    pub workers: Vec<usize>,
 }
 
 /// The result of a multi-node job's turn.
@@ -64,26 +62,35 @@ impl<'s> Planner<'s> {
         if self.pending(head) == 0 {
             return Turn::Reserved;
         }
-        if self.room(head.bucket, ask.shape()) < u64::from(ask.nodes) {
-            return Turn::Blocked;
+        if self.try_gang(head) {
+            return Turn::Started;
         }
-        let sites = if self.needs_search(head) { self.sites(ask) } else { Rc::default() };
+        if self.preempt(head) || self.reserve(head) { Turn::Reserved } else { Turn::Blocked }
+    }
+
+    /// Starts a multi-node job if it has room. Returns whether it did.
+    pub(super) fn try_gang(&mut self, head: &Head<'s>) -> bool {
+        let ask = &*head.bucket.ask;
+        // Counting spares most waiting jobs the matching of labels.
+        let with_room = self.workers.iter().filter(|worker| ask.shape().fits(&worker.free)).count() as u64;
+        if with_room.min(self.allowance(head, ask.shape())) < u64::from(ask.nodes) {
+            return false;
+        }
+        let sites = self.sites(ask);
         let placements = sites.iter().filter_map(|site| self.free_workers(head, site));
         let cost = |workers: &Vec<usize>| {
             let liking: usize = workers.iter().map(|at| ask.liking(self.workers[*at].about)).sum();
             (Reverse(liking), self.workers[workers[0]].tenure != Tenure::Fixed)
         };
-        if let Some(workers) = placements.min_by_key(cost) {
-            self.start_gang(head, &workers);
-            return Turn::Started;
-        }
-        if self.preempt(head) || self.reserve_for(head, &sites) { Turn::Reserved } else { Turn::Blocked }
+        let Some(workers) = placements.min_by_key(cost) else { return false };
+        self.start_gang(head, &workers);
+        true
     }
 
     /// Proposes the grant of a job's nodes to the workers at these positions, by rank.
     pub(super) fn start_gang(&mut self, head: &Head<'s>, workers: &[usize]) {
         let job_id = head.turn.1;
-        self.free_kept_room(job_id);
+        self.release(job_id);
         for at in workers {
             let worker = &mut self.workers[*at];
             worker.free = worker.free.less(head.bucket.ask.shape());
@@ -103,22 +110,29 @@ impl<'s> Planner<'s> {
         })
     }
 
-    /// Whether a job might start or have a reservation. This spares most waiting jobs the matching of labels.
-    fn needs_search(&self, head: &Head<'s>) -> bool {
-        let (id, ask) = (head.turn.1, &head.bucket.ask);
-        let is_open =
-            |pool: &str| self.gangs.reserved.get(pool).is_some_and(|kept| kept.job == id) || self.may_reserve(id, pool);
-        self.pool_sizes().iter().any(|(pool, most)| *most >= ask.nodes && is_open(pool))
-            || self.workers.iter().filter(|worker| ask.shape().fits(&worker.free)).count() >= ask.nodes as usize
+    /// The pool and zone in which machines were started for each job that waits for nodes.
+    pub(super) fn launches(&self) -> &BTreeMap<u64, (&'s str, &'s str)> {
+        let state = self.state;
+        self.gangs.launches.get_or_init(|| {
+            let machines = state.pools.values().flat_map(|pool| pool.machines.values());
+            let jobs: BTreeSet<u64> = machines.filter_map(|machine| Some(machine.launch.as_ref()?.job_id)).collect();
+            let waiting = jobs.into_iter().filter(|id| state.jobs.get(*id).is_some_and(Job::awaits_nodes));
+            waiting.filter_map(|id| Some((id, state.launch_for(id)?))).collect()
+        })
     }
 
-    fn sites(&mut self, ask: &'s Requirements) -> Rc<[Site<'s>]> {
+    /// The sites with a worker that suits a node, and those whose pool might start one.
+    pub(super) fn sites(&mut self, ask: &'s Requirements) -> Rc<[Site<'s>]> {
         let search = || {
             self.steps = self.steps.saturating_sub(self.workers.len());
             let mut sites: BTreeMap<(&'s str, &'s str), Vec<usize>> = BTreeMap::new();
             for (at, worker) in self.workers.iter().enumerate() {
-                if worker.tenure != Tenure::Expected && ask.shape_on(worker.about).is_some() {
-                    sites.entry((worker.about.pool.as_str(), worker.about.zone())).or_default().push(at);
+                let suits = worker.tenure != Tenure::Expected && ask.shape_on(worker.about).is_some();
+                if suits || worker.tenure == Tenure::Pooled {
+                    sites
+                        .entry((worker.about.pool.as_str(), worker.about.zone()))
+                        .or_default()
+                        .extend(suits.then_some(at));
                 }
             }
             sites.into_iter().map(|((pool, zone), workers)| Site { pool, zone, workers }).collect()
@@ -133,12 +147,8 @@ impl<'s> Planner<'s> {
         if site.workers.len() < nodes {
             return None;
         }
-        let may_use = |kept: &Kept| kept.job == id || self.state.stands_before(id, kept.job);
-        let has_room = |at: &usize| {
-            let worker = &self.workers[*at];
-            ask.shape().fits(&worker.free)
-                && (worker.kept.as_ref().is_some_and(may_use) || worker.fits(ask, ask.shape(), self.state.time_ms))
-        };
+        let job = self.contender(id, ask);
+        let has_room = |at: &usize| self.has_room(&job, &self.workers[*at], ask.shape());
         let mut free: Vec<usize> = site.workers.iter().copied().filter(has_room).collect();
         if free.len() < nodes {
             return None;

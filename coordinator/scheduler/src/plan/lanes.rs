@@ -163,6 +163,26 @@ impl<'s> Planner<'s> {
         Lanes { order, lanes, closed: Vec::new() }
     }
 
+    /// The place in the queue of a job, or of its task whose memory has grown, if it may start.
+    pub(super) fn head_of(&self, id: u64, grown: Option<u32>) -> Option<Head<'s>> {
+        let indexes = &self.state.indexes;
+        let job = self.state.jobs.get(id)?;
+        let turn = turn_of(&job.terms, id);
+        let bucket = match grown {
+            None => indexes.ready.get_key_value(&indexes.bucket(&job.terms)).filter(|_| job.indexed.ready)?.0,
+            Some(ordinal) => {
+                let ask = Arc::new(job.terms.ask.grown(job.records.get(&ordinal)?.memory_mib));
+                let line = indexes.grown.get_key_value(&indexes.bucket_for(&job.terms, ask));
+                line.filter(|(_, line)| line.contains(&(turn, ordinal)))?.0
+            }
+        };
+        Some(Head { turn, grown, bucket })
+    }
+
+    pub(super) fn is_served_before(&self, one: &Bucket, other: &Bucket) -> bool {
+        self.rank(&one.queue, self.queue(one)) < self.rank(&other.queue, self.queue(other))
+    }
+
     fn rank(&self, name: &str, queue: &Queue) -> Rank {
         let (load, usage) = &self.loads[name];
         rank(queue, load, usage, &self.capacity)

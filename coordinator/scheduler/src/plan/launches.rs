@@ -1,14 +1,14 @@
 //! The machines that waiting multi-node jobs need. A job gets all that it lacks in one zone, or none.
 //!
 //! The jobs take turns at the free workers and the booting machines, so no machine counts for two jobs that don't fit on it
-//! together. A job that a pool has no room for yet keeps the room from others, and clears machines that it can't use.
+//! together. Places in a full pool are reserved like any other room, and idle machines give them up once all are ready.
 
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
 };
 
-use super::{Planner, lanes::Head};
+use super::{Planner, lanes::Head, reservations::Contender};
 use crate::{
     State,
     indexes::turn_of,
@@ -46,7 +46,7 @@ pub struct GangDemand {
     pub spared: BTreeSet<u64>,
     /// By pool: the room below its maximum that is kept for these jobs.
     pub held: BTreeMap<String, u32>,
-    /// Machines that must go so that a pool has room for a job, each with that job.
+    /// Idle machines that must go so that a pool has room for a job, each with that job.
     pub displaced: Vec<(String, u64)>,
 }
 
@@ -141,10 +141,9 @@ impl State {
         survey.demand
     }
 
-    /// The waiting multi-node jobs: those with a reservation, those with new machines, and then the others.
+    /// The waiting multi-node jobs by standing: those with a reservation, those with new machines, and then the others.
     fn gangs_in_turn(&self) -> Vec<(u64, &Job)> {
-        let reserved: BTreeSet<u64> =
-            self.pools.keys().filter_map(|pool| Some(self.gang_reservation(pool)?.job)).collect();
+        let reserved: Vec<u64> = self.reservations().iter().map(|one| one.job_id).collect();
         let machines = self.pools.values().flat_map(|pool| pool.machines.values()).filter(|machine| !machine.retired);
         let launched: BTreeSet<u64> = machines.filter_map(|machine| Some(machine.launch.as_ref()?.job_id)).collect();
         let lines = self.indexes.ready.iter().filter(|(bucket, _)| bucket.ask.nodes > 0);
@@ -152,7 +151,11 @@ impl State {
         turns.retain(|(_, id)| !reserved.contains(id));
         turns.sort_by_key(|&(priority, id)| (!launched.contains(&id), priority, id));
         let ids = reserved.iter().copied().chain(turns.into_iter().map(|(_, id)| id));
-        ids.take(JOBS).filter_map(|id| Some((id, self.jobs.get(id)?))).collect()
+        let mut jobs: Vec<_> =
+            ids.filter_map(|id| Some((id, self.jobs.get(id).filter(|job| job.awaits_nodes())?))).collect();
+        jobs.sort_by_cached_key(|(id, _)| self.by_standing(*id));
+        jobs.truncate(JOBS);
+        jobs
     }
 
     fn sources<'s>(&'s self, offer: &'s Offer, rank: usize) -> Vec<Source<'s>> {
@@ -220,15 +223,21 @@ impl<'s> Survey<'s> {
         let state = self.planner.state;
         let (ask, bucket) = (&*job.terms.ask, state.indexes.bucket(&job.terms));
         let nodes = ask.nodes;
+        let contender = self.planner.contender(id, ask);
         // The nodes of an attempt that is being stopped still count against the limits.
-        let is_allowed = job.gang().is_some() || self.planner.room(&bucket, ask.shape()) >= u64::from(nodes);
+        let is_allowed =
+            job.gang().is_some() || self.planner.allowance_of(&contender, ask.shape()).0 >= u64::from(nodes);
         if !is_allowed || !self.planner.open(&bucket) || self.claimants.contains(&id) {
             return;
         }
-        let reservation = state.gang_reservations.iter().find(|(_, reservation)| reservation.job == id);
-        let survivors = reservation.filter(|_| job.gang().is_some()).map_or(&[][..], |(_, kept)| &kept.sessions);
-        let zones = self.candidates(ask, survivors);
-        let reserved = reservation.map(|(pool, kept)| (&**pool, &*kept.zone));
+        let held = self.planner.reservation_of(id).cloned();
+        let choice = held.as_ref().map(|held| &held.choice);
+        let survivors = choice.filter(|_| job.gang().is_some()).map_or(&[][..], |choice| &choice.sessions);
+        let zones = self.candidates(&contender, survivors);
+        let reserved = choice.and_then(|choice| choice.site.as_ref()).map(|(pool, zone)| (&**pool, &**zone));
+        // An idle machine isn't paid for until a start that is far off or unknown.
+        let awaited = held.iter().filter(|held| held.is_near()).flat_map(|held| &held.choice.sessions);
+        let own: Vec<u64> = awaited.copied().filter(|id| self.demand.spared.insert(*id)).collect();
         let home = state.launch_for(id).or(reserved);
         let place =
             |&(pool, zone): &(&str, Option<&str>)| (home != zone.map(|zone| (pool, zone)), within(&zones, pool, zone));
@@ -237,7 +246,8 @@ impl<'s> Survey<'s> {
         if let Some((_, place)) = places.iter().find(|(_, place)| place.free.len() >= nodes as usize) {
             return self.take(id, job, &place.free[..nodes as usize]);
         }
-        let options = self.options(ask, &zones, home);
+        let mut options = self.options(ask, &zones, home);
+        options.retain(|(source, _)| self.planner.keeper_of_places(&contender, &source.offer.pool).is_none());
         if options.iter().any(|(source, _)| source.is_probing) {
             return;
         }
@@ -245,37 +255,35 @@ impl<'s> Survey<'s> {
             let missing = nodes - place.free.len() as u32;
             let count = if source.group.machine.is_none() { 1 } else { missing };
             if missing <= self.room(source) && count <= self.largest_launch(source) {
-                let yields = home.is_none() && self.is_overtaken(id, source);
+                let yields = self.is_overtaken(&contender, source);
                 self.hold(source, missing, !yields);
                 let (Offer { pool, group, .. }, zone) = (source.offer.clone(), source.zone.to_owned());
                 self.demand.launches.push(WantedLaunch { job: id, pool, group, zone, count, yields });
                 return self.take(id, job, &place.free);
             }
         }
-        if let Some((pool, zone)) = reserved {
-            for position in within(&zones, pool, Some(zone)).free {
-                self.hosts[position].free = self.hosts[position].free.less(ask.shape());
-            }
-        }
-        // Where a zone has enough machines, the job only waits for their tasks to end.
-        if places.iter().any(|(_, place)| place.all >= nodes) {
-            return;
-        }
-        let is_reserved = |source: &Source| reserved == Some((&source.offer.pool, source.next.zone()));
+        // Without a reservation, a job waits for the machines that a zone has, if they are enough.
+        let may_move = reserved.is_none() && places.iter().all(|(_, place)| place.all < nodes);
         let can_gather = |(source, place): &&(&Source, Candidates)| {
-            let may_wait = is_reserved(source) || (reserved.is_none() && place.free.len() as u32 == place.all);
-            may_wait && nodes <= source.pool.max && nodes - place.all <= self.largest_launch(source)
+            let is_ready = reserved == Some((&source.offer.pool, source.next.zone()))
+                && choice.is_some_and(|choice| !choice.awaits_tasks);
+            (is_ready || may_move)
+                && nodes - place.free.len() as u32 <= self.largest_launch(source)
+                && !self.is_overtaken(&contender, source)
         };
         if let Some((source, place)) = options.iter().find(can_gather) {
-            self.make_room((id, job), source, nodes - place.all, is_reserved(source));
+            self.make_room((id, job), source, nodes - place.free.len() as u32, &own);
         }
     }
 
     /// The hosts that suit a job. The `survivors` of its last attempt count as free.
-    fn candidates(&self, ask: &Requirements, survivors: &[u64]) -> Zones<'s> {
-        let mut zones = Zones::new();
+    fn candidates(&self, job: &Contender, survivors: &[u64]) -> Zones<'s> {
+        let (mut zones, ask) = (Zones::new(), job.ask);
         for (position, host) in self.hosts.iter().enumerate().filter(|(_, host)| ask.shape_on(host.about).is_some()) {
-            let is_free = ask.shape().fits(&host.free) || host.session.is_some_and(|id| survivors.contains(&id));
+            let is_open =
+                self.planner.workers.get(position).is_none_or(|worker| self.planner.has_room(job, worker, ask.shape()));
+            let is_free =
+                (is_open && ask.shape().fits(&host.free)) || host.session.is_some_and(|id| survivors.contains(&id));
             let candidates = zones.entry((host.about.pool.as_str(), host.zone)).or_default();
             candidates.all += 1;
             candidates.free.extend(is_free.then_some(position));
@@ -301,12 +309,17 @@ impl<'s> Survey<'s> {
     }
 
     /// Whether an ordinary task that comes before a job could use a machine of a source.
-    fn is_overtaken(&self, id: u64, source: &Source) -> bool {
+    fn is_overtaken(&self, job: &Contender, source: &Source) -> bool {
         let state = self.planner.state;
         let lines = state.indexes.ready.iter().take(JOBS);
         let lines = lines.filter(|(bucket, _)| bucket.ask.nodes == 0 && bucket.ask.shape_on(&source.next).is_some());
-        let mut heads = lines.filter_map(|(_, line)| line.get_min());
-        heads.any(|(_, head)| state.stands_before(head, id) || state.has_grounds(self.planner.job(head)))
+        let mut heads = lines.filter_map(|(bucket, line)| Some((bucket, line.get_min()?.1)));
+        let planner = &self.planner;
+        heads.any(|(bucket, id)| {
+            planner.open(bucket)
+                && planner.room(bucket, bucket.ask.shape()) > 0
+                && planner.outranks(&planner.contender(id, &bucket.ask), job)
+        })
     }
 
     /// Gives hosts to a job that gets all its nodes, and counts these against the limits.
@@ -329,35 +342,26 @@ impl<'s> Survey<'s> {
         *self.demand.held.entry(source.offer.pool.clone()).or_default() += if from_tasks { machines } else { 0 };
     }
 
-    /// Keeps room in a pool for the machines that a zone lacks, and frees it where other machines have taken it. Only a job
-    /// whose turn has come, as its reservation shows, displaces busy machines.
-    fn make_room(&mut self, (id, job): (u64, &Job), source: &Source<'s>, lacking: u32, is_reserved: bool) {
+    /// Frees the places of idle machines that a job can't use, if that makes enough. It has reserved the sessions in `own`.
+    fn make_room(&mut self, (id, job): (u64, &Job), source: &Source<'s>, lacking: u32, own: &[u64]) {
         let state = self.planner.state;
-        let mut coming = self.room(source);
-        let mut others = Vec::new();
+        let (mut coming, mut others) = (self.room(source), Vec::new());
         for (name, machine) in &source.pool.machines {
-            let session = state.session_on(name, machine).and_then(|id| Some((id, state.sessions.get(&id)?)));
-            match session {
+            match state.session_on(name, machine).map(|id| (id, &state.sessions[&id])) {
                 _ if machine.retired => coming += 1,
                 // A machine whose worker is lost goes first.
                 None => others.extend(machine.joined.then_some((None, name))),
-                Some((_, session)) if session.draining.is_some() => coming += 1,
                 Some((id, session)) => {
-                    let suits =
-                        session.about.zone() == source.next.zone() && job.terms.ask.shape_on(&session.about).is_some();
-                    if !suits && session.cordoned.is_none() && !self.demand.spared.contains(&id) {
-                        others.push((Some(session.holds.leases.len()), name));
-                    }
+                    let suits = session.accepts()
+                        && session.about.zone() == source.next.zone()
+                        && job.terms.ask.shape_on(&session.about).is_some();
+                    let is_spare =
+                        session.holds.leases.is_empty() && (own.contains(&id) || !self.demand.spared.contains(&id));
+                    others.extend((is_spare && !suits && session.cordoned.is_none()).then_some((Some(id), name)));
                 }
             }
         }
-        if !is_reserved {
-            others.retain(|(leases, _)| leases.is_none_or(|leases| leases == 0));
-            if state.gang_reservation(&source.offer.pool).is_some() || coming + (others.len() as u32) < lacking {
-                return;
-            }
-        }
-        if self.clearing.insert(&source.offer.pool) {
+        if coming + others.len() as u32 >= lacking && self.clearing.insert(&source.offer.pool) {
             others.sort_unstable();
             let displaced = others.into_iter().take(lacking.saturating_sub(coming) as usize);
             self.demand.displaced.extend(displaced.map(|(_, name)| (name.to_string(), id)));

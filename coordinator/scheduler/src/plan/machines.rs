@@ -141,7 +141,7 @@ impl Planner<'_> {
                 self.steps -= 1;
             }
             let fits = |(position, worker): (usize, &Worker)| {
-                let shape = ask.shapes.iter().find(|shape| worker.fits(ask, shape, state.time_ms))?;
+                let shape = ask.shapes.iter().find(|shape| worker.fits(ask, shape))?;
                 (ask.nodes == 0 && ask.unmet(worker.about).is_none()).then_some((position, *shape))
             };
             let found = self.workers.iter().enumerate().skip(from).find_map(fits);

@@ -11,8 +11,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto::internal::{Preempt, preempt};
 
 use self::search::{Found, Search, Want};
-use super::{Planner, lanes::Head, worker::Worker};
-use crate::{State, job::Job, limits, preemption::Grounds, requirements::Requirements, shape::Shape};
+use super::{
+    Planner,
+    lanes::Head,
+    reservations::Contender,
+    worker::{Kept, Worker},
+};
+use crate::{
+    State, job::Job, limits, preemption::Grounds, requirements::Requirements, reservations::Standing, shape::Shape,
+};
 
 /// The pause after a search, in milliseconds, is the number of leases divided by this. It bounds the cost of claimants
 /// that wait on a large grid.
@@ -28,18 +35,12 @@ pub(super) struct Preempting<'s> {
     held: BTreeMap<usize, (Shape, Shape)>,
     /// The number of claims of each queue.
     claims: BTreeMap<&'s str, usize>,
-    /// The tasks with grown memory that have a claim, or were granted for one.
+    /// The tasks with grown memory that have a claim or a grant.
     pub placed: BTreeSet<(u64, u32)>,
     pub command: Preempt,
-    /// The log time at which time alone may change the plan.
-    pub wake_ms: Option<u64>,
 }
 
 impl Preempting<'_> {
-    fn wake_at(&mut self, time_ms: Option<u64>) {
-        self.wake_ms = self.wake_ms.into_iter().chain(time_ms).min();
-    }
-
     /// The log time before which the next plans should not search, if this one has.
     pub fn pause_until_ms(&self, now_ms: u64) -> Option<u64> {
         self.search.as_ref().map(|search| now_ms + search.leases / LEASES_PER_MS)
@@ -79,9 +80,7 @@ pub(crate) struct Forecast {
 impl State {
     /// Runs the planner's search for up to `most` tasks of a claimant.
     pub(crate) fn forecast_evictions(&self, claimant: &Claimant, most: u64) -> Forecast {
-        let responsive = self.sessions.iter().filter(|(_, session)| session.silent_since_ms.is_none());
-        let mut planner = Planner::new(self, &responsive.map(|(id, _)| *id).collect(), 0);
-        planner.take_up_reservations();
+        let mut planner = Planner::of_responsive(self);
         let mut forecast = Forecast::default();
         for shape in &claimant.ask.shapes {
             let queue = &self.queues[claimant.queue];
@@ -129,19 +128,19 @@ impl<'s> Planner<'s> {
         let (id, job) = (head.turn.1, self.job(head.turn.1));
         let from_ms = search_from_ms.max(self.state.evicts_from(job).0);
         if from_ms > self.state.time_ms {
-            self.preempting.wake_at(Some(from_ms));
+            self.wake_at(Some(from_ms));
             return false;
         }
         let claimant = Claimant::of(id, job, &head.bucket.ask);
         for (alternative, shape) in head.bucket.ask.shapes.iter().enumerate() {
-            let most = u64::from(self.pending(head)).min(self.room(head.bucket, shape));
+            let most = u64::from(self.pending(head)).min(self.allowance(head, shape));
             for found in self.find_room(&claimant, shape, most) {
-                self.preempting.wake_at(found.later_ms);
+                self.wake_at(found.later_ms);
                 if found.workers.is_empty() {
                     continue;
                 }
                 found.workers.iter().for_each(|worker| self.withhold(*worker, shape));
-                self.count_as_placed(head, alternative, found.workers.len() as u32);
+                self.count_load(head, found.workers.len() as u32, alternative, false);
                 *self.preempting.claims.entry(name).or_default() += found.workers.len();
                 self.preempting.command.claims.push(preempt::Claim {
                     job_id: id,
@@ -154,6 +153,9 @@ impl<'s> Planner<'s> {
             if self.fills_an_entry() {
                 break;
             }
+        }
+        if self.pending(head) == 0 {
+            self.release(id);
         }
         self.pending(head) == 0
     }
@@ -215,11 +217,12 @@ impl<'s> Planner<'s> {
 
     /// Whether a claimant could run on a worker, and takes precedence over any job for which the worker is reserved.
     fn is_eligible(&self, worker: &Worker, claimant: &Claimant, want: &Want) -> bool {
-        let precedes = |other: u64| match &*self.job(other).terms.queue {
-            queue if queue == claimant.queue => other == claimant.id || self.state.stands_before(claimant.id, other),
-            queue => want.grounds.guaranteed || want.grounds.tier > self.state.queues[queue].policy.tier,
+        let is_open = |kept: &Kept| {
+            let standing = Standing { guaranteed: want.grounds.guaranteed, tier: want.grounds.tier };
+            kept.admits(claimant.ask)
+                || self.passes(&Contender { standing, ..self.contender(claimant.id, claimant.ask) }, &kept.held)
         };
-        worker.could_hold(claimant.ask, &want.shape) && worker.kept.as_ref().is_none_or(|kept| precedes(kept.job))
+        worker.could_hold(claimant.ask, &want.shape) && worker.kept.iter().all(is_open)
     }
 
     /// Keeps other tasks out of a claim's room.

@@ -23,7 +23,6 @@ pub(super) struct Spread {
     heap: BinaryHeap<Entry>,
     machines: Packing,
     placement: Placement,
-    now_ms: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -56,10 +55,10 @@ fn share(worker: &Worker, placement: Placement) -> f64 {
 }
 
 impl Spread {
-    pub fn new(workers: &[Worker], ask: &Requirements, shape: &Shape, placement: Placement, now_ms: u64) -> Self {
+    pub fn new(workers: &[Worker], ask: &Requirements, shape: &Shape, placement: Placement) -> Self {
         let fitting = workers.iter().enumerate().filter(|(_, worker)| {
             // The cheapest question first: most workers are full most of the time.
-            shape.fits(&worker.free) && ask.unmet(worker.about).is_none() && worker.fits(ask, shape, now_ms)
+            shape.fits(&worker.free) && ask.unmet(worker.about).is_none() && worker.fits(ask, shape)
         });
         let (mut entries, mut rooms) = (Vec::new(), Vec::new());
         for (position, worker) in fitting {
@@ -75,7 +74,7 @@ impl Spread {
                 });
             }
         }
-        Self { heap: entries.into(), machines: Packing::new(rooms), placement, now_ms }
+        Self { heap: entries.into(), machines: Packing::new(rooms), placement }
     }
 
     /// A spread over the sessions that hold inputs, in which a worker is liked for how much it holds. A job's own preferences
@@ -125,7 +124,7 @@ impl Spread {
             }
             let Some(top) = self.heap.pop() else { break };
             let worker = &mut workers[top.worker];
-            if !worker.fits(ask, shape, self.now_ms) {
+            if !worker.fits(ask, shape) {
                 continue;
             }
             let now = Entry { share: share(worker, self.placement), leases: worker.leases, ..top };
@@ -137,7 +136,7 @@ impl Spread {
             worker.leases += 1;
             shares.push((top.worker, 1));
             left -= 1;
-            if worker.fits(ask, shape, self.now_ms) {
+            if worker.fits(ask, shape) {
                 self.heap.push(Entry { share: share(worker, self.placement), leases: worker.leases, ..top });
             }
         }
@@ -170,12 +169,12 @@ impl Spread {
     ) -> usize {
         let is_current = room == FreeCapacity::new(room.worker, worker, shape, room.liking);
         let mut taken = 0;
-        while is_current && taken < wanted && worker.fits(ask, shape, self.now_ms) {
+        while is_current && taken < wanted && worker.fits(ask, shape) {
             worker.free = worker.free.less(shape);
             worker.leases += 1;
             taken += 1;
         }
-        if worker.fits(ask, shape, self.now_ms) {
+        if worker.fits(ask, shape) {
             self.machines.push(FreeCapacity::new(room.worker, worker, shape, room.liking));
         }
         taken

@@ -1,7 +1,8 @@
 //! A worker as it will be when the plan is applied.
 
-use std::cell::Cell;
+use std::rc::Rc;
 
+use super::reservations::Held;
 use crate::{
     requirements::Requirements,
     session::{Session, WorkerDescriptor},
@@ -20,8 +21,8 @@ pub(super) struct Worker<'s> {
     pub tenure: Tenure,
     /// The job of the worker's last grant in this plan; 0: none.
     pub granted: u64,
-    /// The reservation on this worker, if any.
-    pub kept: Option<Kept>,
+    /// The reservations on this worker, oldest first.
+    pub kept: Vec<Kept<'s>>,
 }
 
 /// Whether a worker comes and goes with the work. Tasks take the kinds in this order.
@@ -37,13 +38,18 @@ pub(super) enum Tenure {
 
 /// Room kept on a worker.
 #[derive(Debug, Clone)]
-pub(super) struct Kept {
-    pub job: u64,
+pub(super) struct Kept<'s> {
+    pub held: Rc<Held<'s>>,
     pub shape: Shape,
-    /// Log time at which the reserved shape will be free, judging by time limits.
-    pub start_ms: u64,
-    /// Whether the reservation has kept another task out in this plan.
-    pub mattered: Cell<bool>,
+    /// The machine was or would be started for other work, which it takes even without a time limit.
+    pub is_new: bool,
+}
+
+impl Kept<'_> {
+    /// Whether any job with these requirements may use the room for now.
+    pub fn admits(&self, ask: &Requirements) -> bool {
+        self.held.backfills(ask) || (self.is_new && ask.time_limit_ms == 0)
+    }
 }
 
 impl<'s> Worker<'s> {
@@ -58,7 +64,7 @@ impl<'s> Worker<'s> {
             leases: 0,
             tenure: Tenure::Fixed,
             granted: 0,
-            kept: None,
+            kept: Vec::new(),
         }
     }
 
@@ -82,18 +88,14 @@ impl<'s> Worker<'s> {
         ask.unmet(self.about).is_none() && shape.fits(&self.about.capacity)
     }
 
-    /// Whether a task may start on the worker now: it fits, and doesn't delay a reservation, because it leaves the
-    /// reserved capacity free or ends before that is needed.
-    pub fn fits(&self, ask: &Requirements, shape: &Shape, now_ms: u64) -> bool {
-        if !shape.fits(&self.free) {
-            return false;
-        }
-        let Some(kept) = &self.kept else { return true };
-        let in_time = ask.time_limit_ms > 0 && now_ms.saturating_add(ask.time_limit_ms) <= kept.start_ms;
-        let beside = shape.fits(&self.free.less(&kept.shape));
-        if !in_time && !beside {
-            kept.mattered.set(true);
-        }
-        in_time || beside
+    /// Whether a task without precedence may start on the worker now.
+    pub fn fits(&self, ask: &Requirements, shape: &Shape) -> bool {
+        shape.fits(&self.free) && self.barrier(ask, shape, |_| false).is_none()
+    }
+
+    /// The first reservation that keeps a task out: the task doesn't fit beside it, pass it or backfill it.
+    pub fn barrier(&self, ask: &Requirements, shape: &Shape, passes: impl Fn(&Held) -> bool) -> Option<&Held<'s>> {
+        let wanted = self.kept.iter().filter(|kept| !shape.fits(&self.free.less(&kept.shape)) && !passes(&kept.held));
+        wanted.inspect(|kept| kept.held.contest()).find(|kept| !kept.admits(ask)).map(|kept| &*kept.held)
     }
 }

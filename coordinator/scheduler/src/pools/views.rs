@@ -34,7 +34,7 @@ pub struct MachineView {
     pub launch: Option<Arc<Launch>>,
     /// The worker is not in the zone of its launch.
     pub is_astray: bool,
-    /// The worker is reserved for a multi-node job, or for a task that has evicted others there.
+    /// The worker is reserved for a job that has evicted others there.
     pub is_reserved: bool,
 }
 
@@ -131,7 +131,7 @@ impl State {
     /// The machines of a pool, by name.
     pub fn machines(&self, pool: &str) -> Vec<MachineView> {
         let machines = self.pools.get(pool).into_iter().flat_map(|pool| &pool.machines);
-        let reservation = self.gang_reservation(pool);
+
         let view = |(name, machine): (&Arc<str>, &Machine)| {
             let session = self.session_on(name, machine);
             let living = session.and_then(|id| self.sessions.get(&id));
@@ -149,8 +149,7 @@ impl State {
                 idle: holds.is_some_and(|holds| holds.leases.is_empty() && holds.publications.is_empty()),
                 launch: machine.launch.clone(),
                 is_astray: living.is_some_and(|session| is_astray(&session.about, machine.zone())),
-                is_reserved: living.is_some_and(|session| !session.claims.is_empty())
-                    || session.zip(reservation).is_some_and(|(id, reservation)| reservation.sessions.contains(&id)),
+                is_reserved: living.is_some_and(|session| !session.claims.is_empty()),
             }
         };
         machines.map(view).collect()

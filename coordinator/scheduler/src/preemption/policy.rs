@@ -70,7 +70,7 @@ impl From<QueuePreemption> for Policy {
 }
 
 /// Whole milliseconds, rounded up; `None` for a negative or malformed duration.
-fn milliseconds(duration: Duration) -> Option<u64> {
+pub(crate) fn milliseconds(duration: Duration) -> Option<u64> {
     let seconds = u64::try_from(duration.seconds).ok()?;
     let nanos = u64::try_from(duration.nanos).ok().filter(|nanos| *nanos < 1_000_000_000)?;
     Some(seconds.saturating_mul(1_000).saturating_add(nanos.div_ceil(1_000_000)))
@@ -80,6 +80,7 @@ fn milliseconds(duration: Duration) -> Option<u64> {
 pub(crate) fn admit_policy(settings: &QueueSettings) -> Result<(), Rejection> {
     settings.tier.map_or(Ok(()), |tier| Rejection::within("tier", tier, limits::TIER))?;
     for (field, duration, most_ms, most) in [
+        ("patience", settings.patience, limits::LONGEST_PATIENCE_MS, "365 days"),
         ("min_run", settings.min_run, limits::LONGEST_PREEMPTION_WAIT_MS, "7 days"),
         ("max_grace", settings.max_grace, limits::LONGEST_MAX_GRACE_MS, "an hour"),
         ("preempt_after", settings.preempt_after, limits::LONGEST_PREEMPTION_WAIT_MS, "7 days"),

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::v1::AttemptKey;
 
+use super::Eviction;
 use crate::{
-    State,
+    Feature, State,
     job::{Job, Lease, Record},
     limits,
     queue::{Load, Queue},
@@ -71,7 +72,9 @@ impl<'s> Staying<'s> {
 
     /// Takes a victim off its queue's load, unless that would take the queue below its guarantee.
     pub fn remove(&mut self, victim: &Victim) -> bool {
-        let Some(load) = self.0.get_mut(&*victim.job.terms.queue) else { return true };
+        let Some(load) = self.0.get_mut(&*victim.job.terms.queue).filter(|_| victim.lease.kill.is_none()) else {
+            return true;
+        };
         let (mut left, shape) = (*load, victim.shape());
         victim.leases().for_each(|_| left.end(&shape, false));
         let allowed = victim.queue.keeps_guarantee(&left, &shape);
@@ -83,7 +86,7 @@ impl<'s> Staying<'s> {
 
     /// Undoes [`Self::remove`].
     pub fn put_back(&mut self, victim: &Victim) {
-        if let Some(load) = self.0.get_mut(&*victim.job.terms.queue) {
+        if let Some(load) = self.0.get_mut(&*victim.job.terms.queue).filter(|_| victim.lease.kill.is_none()) {
             *load = load.with(&victim.shape(), victim.leases().count() as u32);
         }
     }
@@ -103,8 +106,10 @@ impl State {
         let key = AttemptKey { job_id: id, ordinal, attempt: record.attempt };
         let safe_until_ms = lease.granted_ms.saturating_add(queue.policy.protection_ms(record.evictions));
         let victim = Victim { key, job, queue, lease, safe_until_ms };
+        // An attempt that is stopping with its own grace may take days.
+        let may_hurry = self.has(Feature::TighterStops) && record.eviction.as_deref().is_none_or(Eviction::is_requeue);
         // A lease that was granted ahead has no room to give.
-        victim.leases().all(|(_, lease)| lease.kill.is_none() && !lease.ahead).then_some(victim)
+        victim.leases().all(|(_, lease)| (lease.kill.is_none() || may_hurry) && !lease.ahead).then_some(victim)
     }
 
     /// The tasks that submitted a job, directly or not. They may be waiting for it, so it never evicts them.

@@ -26,10 +26,11 @@ use crate::{
     owners::{Holdings, ONE_STREAM},
     pools,
     preemption::Losses,
-    queue::{Load, Queue, Reservation},
+    queue::{Load, Queue},
     quotas::Quotas,
     requests::{Answer, Note, Stored},
     requirements::Requirements,
+    reservations::QueueReservation,
     session::{Evidence, Health, Holds, Row, Session, WorkerDescriptor},
     shape::Shape,
     streams::{self, Run, Stream},
@@ -163,7 +164,8 @@ impl Reader {
                     recent: Runs { ends: queue.ends, run_ms: queue.run_ms },
                     reservation: queue
                         .reservation
-                        .map(|kept| Reservation { job: kept.job_id, sessions: kept.sessions.into() }),
+                        .map(|kept| QueueReservation { job: kept.job_id, sessions: kept.sessions.into() }),
+                    patience_ms: queue.patience_ms,
                     quotas: Quotas::read(queue.quotas),
                     load: Load::default(),
                     owners: OrdMap::new(),
@@ -176,6 +178,7 @@ impl Reader {
         state.indexes.by_owner = by_owner.map(|(name, _)| name.clone()).collect();
         state.pools = header.pools.into_iter().map(pools::read).collect();
         state.deleted_pools = header.deleted_pools.into_iter().map(pools::read).collect();
+        state.reservations = header.reservations.into();
         state.gang_reservations = header.gang_reservations.into_iter().map(GangReservation::decode).collect();
         state.last_legacy_job = header.last_legacy_job;
         state.next_machine = header.machines.saturating_add(1);

@@ -65,6 +65,7 @@ impl State {
             }),
             ends: queue.recent.ends,
             run_ms: queue.recent.run_ms,
+            patience_ms: queue.patience_ms,
             reservation: queue
                 .reservation
                 .as_ref()
@@ -94,6 +95,7 @@ impl State {
             removed_newest: self.removed_newest().map(|(owner, job)| (owner.to_string(), *job)).collect(),
             pools: self.pools.iter().map(pools::write).collect(),
             deleted_pools: self.deleted_pools.iter().map(pools::write).collect(),
+            reservations: self.reservations.to_vec(),
             gang_reservations: self.gang_reservations.iter().map(GangReservation::encode).collect(),
             machines: self.next_machine - 1,
             last_legacy_job: self.last_legacy_job,

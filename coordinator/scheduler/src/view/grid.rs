@@ -265,7 +265,9 @@ fn queue_view(name: &str, queue: &Queue, state: &State, capacity: &Shape) -> v1:
         0 => 0.0,
         all => queue.load.used.amount(resource) as f64 / all as f64,
     };
-    let kept = queue.reservation.as_ref();
+    let reservations = state.reservations();
+    let waits = |id| state.jobs.get(id).is_some_and(|job| *job.terms.queue == *name && !job.ended());
+    let kept = reservations.iter().find(|one| waits(one.job_id));
     let workers: Vec<String> =
         kept.iter().flat_map(|kept| &kept.sessions).map(|session| state.worker_of(*session)).collect();
     v1::Queue {
@@ -275,7 +277,8 @@ fn queue_view(name: &str, queue: &Queue, state: &State, capacity: &Shape) -> v1:
         draining: queue.draining,
         guarantee: Some(queue.guarantee),
         placement: queue.placement as i32,
-        reserved_job: kept.map_or(0, |kept| kept.job),
+        reserved_job: kept.map_or(0, |kept| kept.job_id),
+        patience: Some(super::duration(queue.patience_ms())),
         reserved_on: workers.join(", "),
         usage: Resource::ALL.into_iter().map(used_of_late).fold(0.0, f64::max),
         limits: Some(queue.limits),

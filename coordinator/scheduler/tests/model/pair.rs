@@ -6,9 +6,9 @@ use bytes::Bytes;
 use proto::{
     internal::{
         AssignPublications, CancelTasks, Command, CreateQueue, CutSegment, Dependency, DrainWorker, Entry,
-        ExpireSession, GrantRun, GrantTasks, JobSubmission, OpenSession, OrdinalRange, RaiseRules, Request, Reserve,
-        RetryTasks, SetHistory, SetHold, SetJob, SetLicense, SetQueue, SetQuota, SettleSegments, SubmitJobs, Tick,
-        WorkerReport, command::Command as C, dependency::On::JobId,
+        ExpireSession, GrantRun, GrantTasks, JobSubmission, OpenSession, OrdinalRange, RaiseRules, Request, RetryTasks,
+        SetHistory, SetHold, SetJob, SetLicense, SetQueue, SetQuota, SettleSegments, SubmitJobs, Tick, WorkerReport,
+        command::Command as C, dependency::On::JobId,
     },
     v1::{
         AttemptKey, Capacity, Cause, DependencyCondition as On, Ended, IndexRange, JobState, Manifest, ManifestEntry,
@@ -348,13 +348,11 @@ impl Pair {
             let assignments = planned.publications;
             self.apply(C::AssignPublications(AssignPublications { assignments }));
         }
-        // Room that is kept for a job stays free.
-        let of_plan = planned.reservations.iter().flat_map(|kept| kept.sessions.clone());
-        let of_state = self.state.queues().into_iter().filter_map(|queue| self.state.worker(&queue.reserved_on));
-        let kept: BTreeSet<u64> = of_plan.chain(of_state.map(|worker| worker.session)).collect();
-        if !planned.reservations.is_empty() {
-            self.apply(C::Reserve(Reserve { reservations: planned.reservations }));
+        for command in planned.reservations {
+            self.apply(command);
         }
+        // Room that is kept for a job stays free.
+        let kept: BTreeSet<u64> = self.state.reservations().iter().flat_map(|one| one.sessions.clone()).collect();
         let asked: u32 = planned.grants.iter().map(|run| run.tasks.unwrap().count).sum();
         let proposed = planned.grants.clone();
         let granted = self.grant(planned.grants);

@@ -1,7 +1,7 @@
 //! A grid with its leader's planner, whose tasks run until they are told to stop.
 
 use proto::{
-    internal::{CreateQueue, GrantTasks, JobSubmission, OpenSession, Preempt, RaiseRules, Reserve, SetHold, Tick},
+    internal::{CreateQueue, GrantTasks, JobSubmission, OpenSession, Preempt, RaiseRules, SetHold, Tick},
     v1::{AttemptKey, Capacity, Cause, Ended, QueueSettings, report_item::Item},
 };
 use scheduler::{Instruction, NEWEST_RULES, Outcome, Plan, State};
@@ -68,12 +68,14 @@ impl Grid {
 
     /// Applies a plan without its evictions.
     pub fn apply_grants(&mut self, plan: &Plan) {
-        let Plan { gangs, gang_reservations, grants, reservations, .. } = plan.clone();
-        for command in gangs.into_iter().map(C::GrantGang).chain(gang_reservations.into_iter().map(C::ReserveGang)) {
+        let Plan { gangs, grants, reservations, .. } = plan.clone();
+        for command in gangs.into_iter().map(C::GrantGang) {
             self.apply(command);
         }
         self.apply(C::GrantTasks(GrantTasks { runs: grants }));
-        self.apply(C::Reserve(Reserve { reservations }));
+        for command in reservations {
+            self.apply(command);
+        }
     }
 
     /// Applies the next plan, or waits for the time at which there may be one. Returns false if neither is left.

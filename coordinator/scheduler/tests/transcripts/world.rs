@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use proto::{
-    internal::{AssignPublications, Command, Entry, GrantTasks, Preempt, Reserve, WorkerReport, command},
+    internal::{AssignPublications, Command, Entry, GrantTasks, Preempt, WorkerReport, command},
     v1::{
         AttemptKey, Capacity, Cause, Ended, License, Manifest, ManifestEntry, NodeReady, PublicationFailed, Published,
         QueueUse, Report, ReportItem, Returned, Started, report_item::Item,
@@ -115,15 +115,13 @@ impl World {
         if let Some(gang) = planned.gangs.into_iter().next() {
             return Some(command::Command::GrantGang(gang));
         }
-        if let Some(reserve) = planned.gang_reservations.into_iter().next().filter(|_| planned.grants.is_empty()) {
-            return Some(command::Command::ReserveGang(reserve));
-        }
+
         if planned.grants.is_empty() && planned.preempt != Preempt::default() {
             return Some(command::Command::Preempt(planned.preempt));
         }
         // Reservations are a separate command, so they are applied only by a `plan` line that grants nothing.
         if planned.grants.is_empty() && !planned.reservations.is_empty() {
-            return Some(command::Command::Reserve(Reserve { reservations: planned.reservations }));
+            return planned.reservations.into_iter().next();
         }
         if !planned.publications.is_empty() {
             let assignments = planned.publications;
@@ -268,10 +266,14 @@ impl World {
                 };
                 format!("{min}..{max}: {desired} desired, {present} present, {starting} starting, {draining} draining")
             }
-            "reserved" => match state.gang_reservation(line.get("pool").unwrap_or("local")) {
-                Some(kept) => format!("sessions {:?} in zone `{}` for job {}", kept.sessions, kept.zone, kept.job),
-                None => "none".to_owned(),
-            },
+            "reserved" => {
+                let all: Vec<String> = state
+                    .reservations()
+                    .iter()
+                    .map(|kept| format!("sessions {:?} in zone `{}` for job {}", kept.sessions, kept.zone, kept.job_id))
+                    .collect();
+                if all.is_empty() { "none".to_owned() } else { all.join("; ") }
+            }
             "peers" => match state.start_of_node(&line.attempt()) {
                 Some(start) => format!("{} port {}", start.addresses.join(","), start.port),
                 None => "none".to_owned(),

@@ -81,7 +81,7 @@ fn check_fixture(commit: &str) -> (Cluster, Test, Value) {
     cluster.set("c1", "MILLGRID_COORDINATOR_SNAPSHOT_COMMANDS", "1");
     cluster.start_one("c1");
     cluster.leader();
-    until("the rules are raised", SOON, || whole(&cluster.json(&["cluster", "history"]), "rules_version") >= 8);
+    until("the rules are raised", SOON, || whole(&cluster.json(&["cluster", "history"]), "rules_version") >= 9);
     let before = snapshots(&cluster);
     until("there is a new snapshot", SOON, || {
         cluster.millgrid(["license", "set", "solver", "--total", "2"]).ok();

@@ -23,6 +23,8 @@ impl Oracle {
         let (mut queues, mut others) = (BTreeSet::new(), 0);
         for event in events {
             match event {
+                // A second request only shortens the grace.
+                Event::KillAsked { key, .. } if !self.stopping.insert((*key).into()) => {}
                 Event::KillAsked { key, cause: Cause::Preempted, .. } => {
                     let terms = self.state.submission(key.job_id).map(|job| job.terms).unwrap_or_default();
                     if terms.at_most_once {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::v1::{AttemptKey, Cause};
-use scheduler::Event;
+use scheduler::{End, Event, Feature};
 use worker_core::Key;
 
 use super::Oracle;
@@ -31,6 +31,15 @@ impl Oracle {
             match event {
                 Event::Granted { session, key, .. } if self.nodes(key.job_id) > 0 => {
                     grants.entry(key.job_id).or_default().push((*session, *key));
+                }
+                Event::AttemptEnded { key, cause: Cause::ExitCode, end: End::Retried { .. }, .. }
+                    if self.nodes(key.job_id) > 0 =>
+                {
+                    if self.state.has(Feature::Reservations)
+                        && self.state.reservations().iter().any(|one| one.job_id == key.job_id)
+                    {
+                        self.violated("R2", format!("job {} has ended itself, and keeps a reservation", key.job_id));
+                    }
                 }
                 Event::PublicationAssigned { key, .. } if self.nodes(key.job_id) > 0 => {
                     let peers = self.peers((*key).into());

@@ -222,9 +222,10 @@ impl World {
                 let (answer, delay_us) = (coordinator_core::calendar::answer(&question), self.random.skewed(100_000));
                 self.after(
                     delay_us,
-                    Event::Calendar { member, boot, input: Box::new(Input::Calendar { ticket, answer }) },
+                    Event::Answer { member, boot, input: Box::new(Input::Calendar { ticket, answer }) },
                 );
             }
+            Effect::Fleet(orders) => self.order_fleet(member, orders),
             Effect::Report(report) => self.send_report(member, &report),
             Effect::Respond { call, response } => {
                 self.check_renewal(member, call, &response);

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use proto::internal::{call_request::Request, command::Command};
-use proto::v1::{JobSpec, SubmitJobRequest};
+use proto::internal::{Caller, call_request::Request, command::Command};
+use proto::v1::{JobSpec, Role, SubmitJobRequest};
 
 use super::{Event, Run, World};
-use crate::{member::Member, scenario::Scenario};
+use crate::{call::Origin, member::Member, scenario::Scenario};
 
 /// The interval at which a scenario looks whether its condition holds.
 const LOOK_US: u64 = 20_000;
@@ -82,6 +82,15 @@ impl World {
         self.clients[0].insist(request, self.now_us);
         self.ask(0);
         self.until("a call is answered", PATIENCE_US, |world| world.clients[0].operation.is_none())
+    }
+
+    /// Makes a call as a worker or else as the first client, and doesn't wait for the answer.
+    pub(crate) fn send(&mut self, worker: Option<usize>, request: Request) {
+        let (role, name) =
+            worker.map_or((Role::Client, &self.clients[0].name), |at| (Role::Worker, &self.workers[at].name));
+        let caller = Caller { role: role.into(), name: name.clone(), ..Caller::default() };
+        let front = self.random.below(3) as usize;
+        self.open_call(Origin::Client { client: 0, operation: u64::MAX }, front, caller, request);
     }
 
     /// Submits a job with a unique name, and returns its id.

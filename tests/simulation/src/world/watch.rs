@@ -42,6 +42,10 @@ impl Watch {
         Self { workers: vec![Observed::default(); workers], ..Self::default() }
     }
 
+    pub(super) fn add_worker(&mut self) {
+        self.workers.push(Observed::default());
+    }
+
     pub(super) fn renewed(&mut self, worker: usize, now_us: u64) {
         self.workers[worker].renewed_us = now_us;
     }
@@ -68,6 +72,15 @@ impl World {
         self.check_renewing();
         self.check_idle();
         self.check_deadlines();
+    }
+
+    /// Whether there is a leader that hears every worker in service.
+    pub(crate) fn is_calm(&self) -> bool {
+        let Some((leader, ..)) = self.watch.leader else { return false };
+        let mut serving = self.oracle.state.sessions().filter(|session| !session.draining);
+        serving.all(|session| {
+            (0..self.workers.len()).any(|at| self.workers[at].name == session.worker && self.is_well(at, leader))
+        })
     }
 
     /// I4: no process outlives its session's deadline; the task's next attempt relies on that.
@@ -186,7 +199,7 @@ impl World {
 fn holds_up(reason: &Reason) -> bool {
     match reason.reason() {
         WaitReason::FairShare => false,
-        // This reason counts workers only where their room is reserved for another job.
+        // This reason counts workers only where their room is reserved for another job. R1 to R7 judge that.
         WaitReason::Priority => reason.workers > 0,
         _ => true,
     }

@@ -144,7 +144,7 @@ impl World {
                     Ok(())
                 };
                 let input = if result.is_ok() && task.job.spec.as_ref().is_some_and(|spec| spec.nodes > 0) {
-                    let ready = NodeReady { address: format!("10.0.0.{}", worker + 1), port: 29_500 };
+                    let ready = NodeReady { address: format!("10.0.0.{}", worker % 250 + 1), port: 29_500 };
                     Input::NodeReady { key: task.key, ready }
                 } else {
                     Input::Prepared { key: task.key, result }
@@ -302,7 +302,13 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
         let sleep_us =
             task.job.spec.as_ref().and_then(|spec| spec.command.get(1)?.parse::<u64>().ok()).map(|s| s * 1_000_000);
         let (exit_code, run_us) = match (load, sleep_us) {
-            (_, Some(sleep_us)) => (0, sleep_us),
+            (_, Some(sleep_us)) => {
+                match task.job.spec.as_ref().and_then(|spec| spec.command.get(2)).map(String::as_str) {
+                    Some("requeue") if key.attempt < 3 => (crate::features::REQUEUE_EXIT as i32, sleep_us),
+                    Some("at-most") => (0, self.random.between(sleep_us / 2, sleep_us)),
+                    _ => (0, sleep_us),
+                }
+            }
             (Some(load), None) => {
                 (i32::from(self.random.chance(10)), self.random.between(load.run_us.0, load.run_us.1))
             }
@@ -318,7 +324,7 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
         // Where only node 0 runs the command, the others wait until they are stopped.
         let waits = key.ordinal > 0 && task.job.spec.as_ref().is_some_and(|spec| spec.launch() == Launch::First);
         let one = &mut self.workers[worker];
-        one.processes.insert(key, Process { task, exit_code, lasts_until_us: 0 });
+        one.processes.insert(key, Process { task, exit_code, lasts_until_us: 0, started_us: self.now_us });
         one.keeper.made(key, 0, true, one.now(self.now_us));
         let machine = one.machine;
         if !waits {
@@ -351,7 +357,7 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
         }
     }
 
-    pub(super) fn process_ends(&mut self, worker: usize, key: Key, signalled: bool) {
+    pub(crate) fn process_ends(&mut self, worker: usize, key: Key, signalled: bool) {
         let processes = &mut self.workers[worker].processes;
         if processes.get(&key).is_some_and(|process| !signalled && self.now_us < process.lasts_until_us) {
             return;

@@ -5,10 +5,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use proto::v1::{AttemptKey, Cause};
+use proto::{
+    internal::Reservation,
+    v1::{AttemptKey, Cause},
+};
 
 use crate::{
-    Event, GangReservation, State,
+    Event, Feature, GangReservation, State,
     apply::{Step, cancel::cut, ends::Ending},
     explain::describe_end,
     job::{Fact, Job, JobSettings, Kill, NodeEnd, Phase, Record},
@@ -99,7 +102,7 @@ impl Step<'_> {
         any
     }
 
-    /// Keeps a failed attempt's workers for the next one, unless their pool is reserved for another job.
+    /// Keeps a failed attempt's workers until it is known whether a machine was lost.
     fn reserve_survivors(&mut self, id: u64) {
         let state = &mut *self.state;
         let Some(job) = state.jobs.get(id).filter(|job| job.awaits_nodes()) else { return };
@@ -112,7 +115,11 @@ impl Step<'_> {
         let Some(about) = sessions.first().and_then(|id| state.sessions.get(id)).map(|first| &first.about) else {
             return;
         };
-        if state.gang_reservation(&about.pool).is_none() {
+        let waits = |kept: &GangReservation| state.jobs.get(kept.job).is_some_and(Job::awaits_nodes);
+        if state.has(Feature::Reservations) {
+            let (pool, zone) = (about.pool.clone(), about.zone().to_owned());
+            state.add_reservation(Reservation { job_id: id, sessions, pool, zone, ..Reservation::default() });
+        } else if !state.gang_reservations.get(&*about.pool).is_some_and(waits) {
             let reservation = GangReservation { job: id, zone: about.zone().into(), sessions };
             state.gang_reservations.insert(about.pool.as_str().into(), reservation);
         }
@@ -146,6 +153,10 @@ impl Step<'_> {
         let decisive = (0..terms.nodes()).min_by_key(order).expect("a job has a node");
         let NodeEnd { fact, killed, retryable, .. } = ends[decisive as usize].clone();
         let killed = gang.stopped.or(killed.filter(|cause| *cause == Cause::Preempted));
+        // A job that has ended itself waits for its turn again.
+        if !matches!(fact.cause, Cause::WorkerLost | Cause::SpotReclaimed) {
+            self.state.release_reservation(id);
+        }
         if killed == Some(Cause::Preempted) && is_interruption(fact.cause) {
             let cpu_ms = ends.iter().map(|end| end.fact.cpu_ms).fold(0, u64::saturating_add);
             self.count_lost_cpu(&key(decisive), cpu_ms - fact.cpu_ms);

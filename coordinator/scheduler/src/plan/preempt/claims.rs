@@ -1,13 +1,13 @@
 //! The claims that earlier plans made: each is used, kept or released.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 use proto::internal::preempt::Release;
 
 use crate::{
-    indexes::turn_of,
-    plan::{Planner, lanes::Head},
+    plan::{Planner, Worker, lanes::Head},
     preemption::Claim,
+    shape::Shape,
 };
 
 /// A claim, and the session that it is on.
@@ -25,6 +25,8 @@ impl<'s> Planner<'s> {
         {
             by_job.entry(claim.job).or_default().push((session, claim));
         }
+        let mut by_job = Vec::from_iter(by_job);
+        by_job.sort_by_cached_key(|(id, _)| self.state.by_standing(*id));
         let mut waiting = Vec::new();
         for (id, claims) in &by_job {
             // The nodes of a multi-node job get their room together, or not at all.
@@ -46,33 +48,31 @@ impl<'s> Planner<'s> {
     /// Handles the claim of one task, or those of all nodes of a job. Returns whether they were used.
     fn take_up(&mut self, claims: &[Held], nodes: usize) -> bool {
         let first = claims[0].1;
-        let workers: Option<Vec<usize>> = claims.iter().map(|(session, _)| self.position_of(*session)).collect();
-        let valid = self.head_of(&first).zip(workers).filter(|(head, workers)| {
+        // A claim outlasts its worker's silence: the victims stop anyway, and a release would evict others.
+        let valid = self.head_of(first.job, first.grown).filter(|head| {
             let ask = &head.bucket.ask;
-            workers.len() == nodes
+            let mut sessions = claims.iter().map(|(id, _)| &self.state.sessions[id]);
+            claims.len() == nodes
                 && ask.shapes.get(first.alternative as usize) == Some(&first.shape)
-                && workers.iter().all(|worker| self.workers[*worker].could_hold(ask, &first.shape))
+                && sessions.all(|session| session.accepts() && ask.shape_on(&session.about).is_some())
                 && self.open(head.bucket)
                 && u64::from(self.pending(head)).min(self.room(head.bucket, &first.shape)) >= nodes as u64
+                && !self.must_yield(head, claims)
         });
         let until_ms = claims.iter().map(|(_, claim)| claim.until_ms).max();
-        let is_free = |workers: &[usize]| workers.iter().all(|worker| first.shape.fits(&self.workers[*worker].free));
-        match valid {
-            Some((head, workers)) if is_free(&workers) => {
-                // A full entry leaves the claim to the next plan.
-                let granted = self.tasks >= nodes;
-                match granted {
-                    true => self.grant_claim(&head, &workers, &first),
-                    false => self.count_as_placed(&head, first.alternative as usize, nodes as u32),
-                }
-                return granted;
+        let free = |(id, _): &Held| self.position_of(*id).filter(|at| first.shape.fits(&self.workers[*at].free));
+        match (valid, claims.iter().map(free).collect::<Option<Vec<usize>>>()) {
+            (Some(head), Some(workers)) if self.tasks >= nodes => {
+                self.grant_claim(&head, &workers, &first);
+                return true;
             }
-            Some((head, _)) if until_ms > Some(self.state.time_ms) => {
-                self.count_as_placed(&head, first.alternative as usize, nodes as u32);
+            // A full entry leaves the claim to the next plan.
+            (Some(head), workers) if workers.is_some() || until_ms > Some(self.state.time_ms) => {
+                self.count_load(&head, nodes as u32, first.alternative as usize, false);
                 *self.preempting.claims.entry(&head.bucket.queue).or_default() += nodes;
-                self.preempting.wake_at(until_ms);
+                self.wake_at(until_ms);
             }
-            Some(_) | None => {
+            _ => {
                 let release = |(session, claim): &Held| Release { job_id: claim.job, session: *session, count: 1 };
                 self.preempting.command.releases.extend(claims.iter().map(release));
             }
@@ -80,8 +80,39 @@ impl<'s> Planner<'s> {
         false
     }
 
+    /// Whether a job of a greater standing could start now in the room of these claims, and nowhere else.
+    fn must_yield(&self, claimant: &Head<'s>, claims: &[Held]) -> bool {
+        let (state, holder) = (self.state, self.contender(claimant.turn.1, &claimant.bucket.ask));
+        let claimed = || claims.iter().filter_map(|(id, _)| Some(&self.workers[self.position_of(*id)?]));
+        state.indexes.ready.iter().any(|(bucket, line)| {
+            let ask = &*bucket.ask;
+            let fits = |worker: &Worker, room: Shape| {
+                let is_allowed = |shape: &Shape| self.room(bucket, shape) >= ask.nodes.max(1).into();
+                ask.shapes.iter().any(|shape| shape.fits(&room) && is_allowed(shape))
+                    && ask.unmet(worker.about).is_none()
+            };
+            let can_start = |stays: &dyn Fn(&Claim) -> bool| {
+                let mut sites: BTreeMap<_, u32> = BTreeMap::new();
+                for worker in &self.workers[..self.expected().start] {
+                    let staying = state.sessions[&worker.session].claims.iter().filter(|claim| stays(claim));
+                    if fits(worker, staying.fold(worker.free, |room, claim| room.less(&claim.shape))) {
+                        *sites.entry((&worker.about.pool, worker.about.zone())).or_default() += 1;
+                    }
+                }
+                sites.values().any(|count| *count >= ask.nodes)
+            };
+            let standing = || self.contender(0, ask).standing;
+            claimed().any(|worker| fits(worker, worker.free))
+                && standing() > holder.standing
+                && self.is_served_before(bucket, claimant.bucket)
+                && self.open(bucket)
+                && line.iter().any(|turn| self.pending(&Head { turn, grown: None, bucket }) > 0)
+                && !can_start(&|_| true)
+                && can_start(&|claim| claim.job != holder.job && state.by_standing(claim.job).0 >= Some(standing()))
+        })
+    }
+
     fn grant_claim(&mut self, head: &Head<'s>, workers: &[usize], claim: &Claim) {
-        self.preempting.placed.extend(claim.grown.map(|ordinal| (claim.job, ordinal)));
         if self.job(claim.job).terms.nodes() > 0 {
             return self.start_gang(head, workers);
         }
@@ -90,27 +121,5 @@ impl<'s> Planner<'s> {
         worker.free.subtract(&claim.shape);
         worker.leases += 1;
         self.hand_out(head, &[(at, 1)], claim.alternative as usize, false);
-    }
-
-    /// Counts tasks that have a claim as if they were granted.
-    pub(super) fn count_as_placed(&mut self, head: &Head<'s>, alternative: usize, count: u32) {
-        self.preempting.placed.extend(head.grown.map(|ordinal| (head.turn.1, ordinal)));
-        self.count_load(head, count, alternative, false);
-    }
-
-    /// The claimant's place in the queue, if it may start.
-    fn head_of(&self, claim: &Claim) -> Option<Head<'s>> {
-        let indexes = &self.state.indexes;
-        let job = self.state.jobs.get(claim.job)?;
-        let turn = turn_of(&job.terms, claim.job);
-        let bucket = match claim.grown {
-            None => indexes.ready.get_key_value(&indexes.bucket(&job.terms)).filter(|_| job.indexed.ready)?.0,
-            Some(ordinal) => {
-                let ask = Arc::new(job.terms.ask.grown(job.records.get(&ordinal)?.memory_mib));
-                let line = indexes.grown.get_key_value(&indexes.bucket_for(&job.terms, ask));
-                line.filter(|(_, line)| line.contains(&(turn, ordinal)))?.0
-            }
-        };
-        Some(Head { turn, grown: claim.grown, bucket })
     }
 }

@@ -119,7 +119,7 @@ impl<'s> Search<'s> {
                 }
                 let harm = Harm {
                     ready_ms: victim.safe_until_ms.max(state.time_ms),
-                    started: victim.lease.start_ms.is_some(),
+                    started: victim.lease.start_ms.is_some() && victim.lease.kill.is_none(),
                     tier: victim.queue.policy.tier,
                     priority: victim.job.terms.priority,
                 };

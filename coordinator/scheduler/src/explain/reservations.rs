@@ -1,0 +1,56 @@
+//! Explains reserved room, to the job that has it and to those that it keeps out.
+
+use std::collections::BTreeMap;
+
+use proto::v1::{Reason, WaitReason};
+
+use super::{preemption::span, reason};
+use crate::{State, plan::Barrier, reservations::Standing};
+
+/// No shorter time limit is advised: the moment would be over before the user has acted.
+const LEAST_ADVISED_MS: u64 = 10_000;
+
+impl Barrier {
+    pub(super) fn reason(&self, kind: WaitReason, workers: u32, subject: &str) -> Reason {
+        let why = match self.outranks {
+            Some(Standing { guaranteed: true, .. }) => "which is within its queue's guarantee".to_owned(),
+            Some(Standing { tier, .. }) => format!("whose queue has tier {tier}"),
+            None => "whose turn came first".to_owned(),
+        };
+        // A margin keeps the advice true for a while.
+        let advice = match self.backfill_ms - (self.backfill_ms / 4).min(300_000) {
+            ..LEAST_ADVISED_MS => format!("see `millgrid explain {}`", self.job),
+            limit_ms @ ..120_000 => format!("with `--time {}s` or less it could use that room now", limit_ms / 1_000),
+            limit_ms => format!("with `--time {}m` or less it could use that room now", limit_ms / 60_000),
+        };
+        reason(kind, workers, format!("{subject} reserved for job {}, {why}", self.job), advice)
+    }
+}
+
+impl State {
+    /// One reason for each job that has reserved some of these workers.
+    pub(super) fn reasons_of_reserved_workers(&self, barriers: impl IntoIterator<Item = Barrier>) -> Vec<Reason> {
+        let mut counts: BTreeMap<Barrier, u32> = BTreeMap::new();
+        barriers.into_iter().for_each(|barrier| *counts.entry(barrier).or_default() += 1);
+        let of = |(barrier, count): (Barrier, u32)| {
+            barrier.reason(WaitReason::Priority, count, &format!("{count} of {} workers:", self.sessions.len()))
+        };
+        counts.into_iter().map(of).collect()
+    }
+
+    /// A clause for the summary of a job that has a reservation.
+    pub(super) fn remark_on_reservation(&self, id: u64) -> Option<String> {
+        let start = self.expected_start(id)?;
+        Some(if !start.is_known() {
+            "; it has a reservation, but others may use the room while it waits for a task whose end is unknown"
+                .to_owned()
+        } else if start.is_certain && start.due_ms > self.time_ms {
+            format!(
+                "; room is reserved for it, and is free in {} by the time limits",
+                span(start.due_ms - self.time_ms)
+            )
+        } else {
+            "; room is reserved for it".to_owned()
+        })
+    }
+}

@@ -1,0 +1,208 @@
+//! Who may use reserved room: jobs that come first, and jobs that the tasks in the way are waiting for.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Held, Start};
+use crate::{
+    State,
+    plan::{Planner, Worker, lanes::Head},
+    requirements::Requirements,
+    reservations::Standing,
+    shape::Shape,
+};
+
+/// A task that still runs this long after it submitted a job may be waiting for it. One that submits its successor and
+/// exits must not hand on its room.
+const CHILD_WAIT_MS: u64 = 3_000;
+/// The most jobs that a plan looks at, of those that the tasks of one job have submitted.
+const CHILDREN: usize = 64;
+/// The most submitting jobs that a plan looks at.
+const PARENTS: usize = 256;
+
+/// A job that wants room.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::plan) struct Contender<'a> {
+    /// The job's id; 0 in a dry run.
+    pub job: u64,
+    pub owner: &'a str,
+    pub ask: &'a Requirements,
+    pub standing: Standing,
+}
+
+impl<'a> Contender<'a> {
+    pub fn queue(&self) -> &'a str {
+        &self.ask.queue
+    }
+}
+
+/// A reservation that keeps a job out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Barrier {
+    /// The job that has the reservation.
+    pub job: u64,
+    /// Its standing, if that is greater.
+    pub outranks: Option<Standing>,
+    /// The longest time limit with which a task could use the room now.
+    pub backfill_ms: u64,
+}
+
+/// The reservations that keep a job from room which is free.
+#[derive(Debug, Default)]
+pub(crate) struct Barriers {
+    pub by_session: BTreeMap<u64, Barrier>,
+    /// The reservation of a quota, a queue limit or licenses.
+    pub of_limit: Option<Barrier>,
+    /// The reservation of a pool's free places.
+    pub of_places: Option<Barrier>,
+}
+
+impl State {
+    /// The expected start of a job that has a reservation.
+    pub(crate) fn expected_start(&self, id: u64) -> Option<Start> {
+        self.reservations().iter().find(|one| one.job_id == id)?;
+        Planner::of_responsive(self).reservation_of(id).map(|held| held.choice.start)
+    }
+
+    /// Asks the planner which reservations keep a job out.
+    pub(crate) fn barriers(&self, id: u64, ask: &Requirements) -> Barriers {
+        if self.reservations().is_empty() || !self.queues.contains_key(&*ask.queue) {
+            return Barriers::default();
+        }
+        let planner = Planner::of_responsive(self);
+        let job = planner.contender(id, ask);
+        let barrier = |held: &Held| Barrier {
+            job: held.holder.job,
+            outranks: Some(held.holder.standing).filter(|standing| *standing > job.standing),
+            backfill_ms: held.choice.start.backfill_ms - self.time_ms,
+        };
+        // The job is kept out only if each of its alternatives is, and a time limit has to suit every reservation.
+        let on = |worker: &Worker| {
+            let shapes = ask.shapes.iter().filter(|shape| shape.fits(&worker.free));
+            let held = shapes.map(|shape| worker.barrier(ask, shape, |held| planner.passes(&job, held)).map(barrier));
+            let binding = worker.kept.iter().filter(|kept| !planner.passes(&job, &kept.held));
+            let backfill_ms = binding.map(|kept| barrier(&kept.held).backfill_ms).min()?;
+            Some((worker.session, Barrier { backfill_ms, ..held.min()?? }))
+        };
+        let mut pools = self.pools.keys().filter(|pool| self.fits_machine(id, pool));
+        Barriers {
+            by_session: planner.workers.iter().filter_map(on).collect(),
+            of_limit: ask.shapes.iter().find_map(|shape| planner.allowance_of(&job, shape).1).map(barrier),
+            of_places: pools.find_map(|pool| planner.keeper_of_places(&job, pool)).map(barrier),
+        }
+    }
+}
+
+impl<'s> Planner<'s> {
+    pub(in crate::plan) fn contender<'a>(&self, job: u64, ask: &'a Requirements) -> Contender<'a>
+    where
+        's: 'a,
+    {
+        let standing = self.state.queues[&*ask.queue].standing(&self.loads[&*ask.queue].0, ask.shape(), ask.nodes);
+        Contender { job, owner: self.state.jobs.get(job).map_or("", |job| &job.terms.owner), ask, standing }
+    }
+
+    /// Whether a job comes before another, whatever the fair shares and whoever has waited longer.
+    pub(in crate::plan) fn outranks(&self, job: &Contender, other: &Contender) -> bool {
+        match job.queue() == other.queue() {
+            true => self.state.stands_before(job.job, other.job),
+            false => job.standing > other.standing,
+        }
+    }
+
+    /// Whether a job may take the room of a reservation. The first one of the greatest standing passes all others, so
+    /// reservations never wait for each other in a circle.
+    pub(in crate::plan) fn passes(&self, job: &Contender, held: &Held) -> bool {
+        let is_senior = || {
+            let first = self.reserving.held.iter().find(|one| [job.job, held.holder.job].contains(&one.holder.job));
+            first.is_some_and(|own| own.holder.job == job.job && own.holder.standing >= held.holder.standing)
+        };
+        self.reserving.children.contains(&job.job) || self.outranks(job, &held.holder) || is_senior()
+    }
+
+    /// Whether a task of a job may start on a worker now, as far as room and reservations go.
+    pub(in crate::plan) fn has_room(&self, job: &Contender, worker: &Worker, shape: &Shape) -> bool {
+        shape.fits(&worker.free) && worker.barrier(job.ask, shape, |held| self.passes(job, held)).is_none()
+    }
+
+    /// The reservation that keeps a pool from growing for a job.
+    pub(in crate::plan) fn keeper_of_places(&self, job: &Contender, pool: &str) -> Option<&Held<'s>> {
+        let mut held = self.reserving.held.iter().map(|held| &**held).filter(|held| held.choice.keeps_places_of(pool));
+        held.find(|held| job.ask.time_limit_ms > 0 && !held.backfills(job.ask) && !self.passes(job, held))
+    }
+
+    /// A reserved worker on which a task of a head may start, with the alternative that fits there.
+    pub(in crate::plan) fn reserved_room(&self, head: &Head<'s>, only_own: bool) -> Option<(usize, usize)> {
+        self.reserving.held.first()?;
+        let job = self.contender(head.turn.1, &head.bucket.ask);
+        let open =
+            |held: &&std::rc::Rc<Held>| if only_own { held.holder.job == job.job } else { self.passes(&job, held) };
+        let workers = self.reserving.held.iter().rev().filter(open).flat_map(|held| {
+            let expected = self.expected().filter(|at| held.choice.keeps_places_of(&self.workers[*at].about.pool));
+            held.choice.workers.iter().map(|(at, _)| *at).chain(expected)
+        });
+        workers.filter(|at| job.ask.unmet(self.workers[*at].about).is_none()).find_map(|at| {
+            let fits = |shape: &Shape| self.has_room(&job, &self.workers[at], shape) && self.allowance(head, shape) > 0;
+            Some((at, job.ask.shapes.iter().position(fits)?))
+        })
+    }
+
+    /// Grants up to `most` tasks in reserved room, and returns their number.
+    pub(in crate::plan) fn use_reserved_room(&mut self, head: &Head<'s>, most: u64, only_own: bool) -> u64 {
+        let mut granted = 0;
+        while granted < most
+            && self.tasks > 0
+            && let Some((at, alternative)) = self.reserved_room(head, only_own)
+        {
+            let worker = &mut self.workers[at];
+            worker.free.subtract(&head.bucket.ask.shapes[alternative]);
+            worker.leases += 1;
+            self.hand_out(head, &[(at, 1)], alternative, false);
+            granted += 1;
+        }
+        granted
+    }
+
+    /// Notes the jobs that tasks in the way of a reservation have submitted, directly or not.
+    pub(super) fn find_children(&mut self) {
+        let state = self.state;
+        let children = &state.indexes.children;
+        let parents = std::iter::successors(children.get_min(), |(parent, _)| children.get_next(&(parent + 1, 0)));
+        let is_in_the_way = |held: &Held, id: u64| {
+            let runs_on = |session| state.sessions[session].holds.leases.range((id, 0)..(id + 1, 0)).next().is_some();
+            held.choice.sessions.iter().any(runs_on) || held.stage.is_shared(&held.holder, self.job(id))
+        };
+        let running =
+            parents.map(|(id, _)| *id).filter(|id| state.jobs.get(*id).is_some_and(|job| job.counts.active() > 0));
+        let (mut found, mut wait_ms) = (BTreeSet::new(), None);
+        // A child's id is above its parent's, so one pass finds all descendants.
+        for parent in running.take(if self.reserving.held.is_empty() { 0 } else { PARENTS }) {
+            if found.contains(&parent) || self.reserving.held.iter().any(|held| is_in_the_way(held, parent)) {
+                for (_, child) in children.range((parent, 0)..(parent + 1, 0)).take(CHILDREN) {
+                    match CHILD_WAIT_MS.saturating_sub(state.wall_ms.abs_diff(self.job(*child).created_ms)) {
+                        0 => _ = found.insert(*child),
+                        left_ms => wait_ms = Some(wait_ms.unwrap_or(left_ms).min(left_ms)),
+                    }
+                }
+            }
+        }
+        self.reserving.children = found;
+        self.wake_at(wait_ms.map(|wait_ms| state.time_ms + wait_ms));
+    }
+
+    /// Serves those jobs and the ones with a reservation, which may stand behind a job like them that is kept out.
+    pub(in crate::plan) fn serve_entitled(&mut self) {
+        let holders = self.reserving.held.iter().map(|held| (held.holder.job, held.grown, true));
+        let children = self.reserving.children.iter().map(|id| (*id, None, false));
+        for (id, grown, is_holder) in holders.chain(children).collect::<Vec<_>>() {
+            let Some(head) = self.head_of(id, grown).filter(|head| self.open(head.bucket) && self.tasks > 0) else {
+                continue;
+            };
+            match (self.pending(&head), head.bucket.ask.nodes) {
+                (0, _) => {}
+                (_, 0) if is_holder => _ = self.use_reserved_room(&head, 1, true),
+                (pending, 0) => _ = self.place(&head, pending.into()),
+                _ => _ = self.try_gang(&head),
+            }
+        }
+    }
+}

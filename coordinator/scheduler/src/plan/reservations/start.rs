@@ -1,0 +1,129 @@
+//! The expected start of a job that waits for running tasks to end.
+
+use super::Contender;
+use crate::{
+    job::{Job, Lease, Record},
+    plan::{Planner, Worker},
+    shape::Shape,
+};
+
+/// The longest time limit with which a task is backfilled beside one that may end at any moment.
+const SHORT_MS: u64 = 60_000;
+
+/// The moment at which some room is free. All times are log times.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Start {
+    /// The estimate; `u64::MAX` if there is none.
+    pub due_ms: u64,
+    /// Time limits enforce the estimate.
+    pub is_certain: bool,
+    /// The time by which a backfilled task must end.
+    pub backfill_ms: u64,
+    /// The time at which the first task in the way is overdue.
+    pub review_ms: Option<u64>,
+}
+
+impl Start {
+    pub const UNKNOWN: Self = Self { due_ms: u64::MAX, is_certain: false, backfill_ms: u64::MAX, review_ms: None };
+
+    pub fn at(time_ms: u64) -> Self {
+        Self { due_ms: time_ms, is_certain: true, backfill_ms: time_ms, review_ms: None }
+    }
+
+    pub fn is_known(&self) -> bool {
+        self.due_ms < u64::MAX
+    }
+
+    /// The start of a job that waits for both.
+    pub fn and(self, other: Self) -> Self {
+        let both = Self {
+            due_ms: self.due_ms.max(other.due_ms),
+            is_certain: self.is_certain && other.is_certain,
+            backfill_ms: self.backfill_ms.max(other.backfill_ms),
+            review_ms: self.review_ms.into_iter().chain(other.review_ms).min(),
+        };
+        if both.is_known() { both } else { Self::UNKNOWN }
+    }
+}
+
+/// The times by which one reservation judges tasks.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Clock {
+    pub now_ms: u64,
+    /// The time at which the reservation was made.
+    pub since_ms: u64,
+    patience_ms: u64,
+}
+
+impl Clock {
+    pub fn is_near(&self, start: &Start) -> bool {
+        start.backfill_ms <= self.now_ms + self.patience_ms
+    }
+
+    pub fn end_of(&self, job: &Job, record: &Record, lease: &Lease) -> Start {
+        match record.eviction.as_deref() {
+            Some(stop) => self.end(stop.since_ms, stop.stopped_ms() - stop.since_ms),
+            None => self.end(lease.granted_ms, job.terms.ask.time_limit_ms),
+        }
+    }
+
+    /// The end of a task that began at a time, with a limit or with 0 for none.
+    pub fn end(&self, began_ms: u64, limit_ms: u64) -> Start {
+        // The patience grows with the wait, so that a stream of long tasks can't keep the start unknown for ever.
+        let patience_ms = self.patience_ms.max(began_ms.saturating_sub(self.since_ms));
+        let limit_end_ms = began_ms.saturating_add(limit_ms);
+        let overdue_ms = limit_end_ms.saturating_add(patience_ms);
+        let review_ms = Some(overdue_ms);
+        if overdue_ms <= self.now_ms {
+            Start::UNKNOWN
+        } else if limit_ms == 0 {
+            let backfill_ms = self.now_ms + SHORT_MS.min(self.patience_ms);
+            Start { due_ms: overdue_ms, is_certain: false, backfill_ms, review_ms }
+        } else {
+            Start { is_certain: self.now_ms < limit_end_ms, review_ms, ..Start::at(limit_end_ms.max(self.now_ms)) }
+        }
+    }
+
+    /// Lets tasks end in their expected order until `frees` says that this is enough.
+    pub fn after<T>(&self, mut ends: Vec<(Start, T)>, mut frees: impl FnMut(T) -> bool) -> Start {
+        ends.sort_by_key(|(end, _)| *end);
+        let mut start = Start::at(self.now_ms);
+        for (end, task) in ends {
+            start = start.and(end);
+            if frees(task) {
+                return start;
+            }
+        }
+        // The rest has gone to grants and claims of this plan.
+        start.and(self.end(self.now_ms, 0))
+    }
+}
+
+impl Planner<'_> {
+    pub(super) fn clock(&self, holder: &Contender, since_ms: u64) -> Clock {
+        Clock { now_ms: self.state.time_ms, since_ms, patience_ms: self.state.queues[holder.queue()].patience_ms() }
+    }
+
+    /// The moment at which a worker has room of this shape for a job.
+    pub(super) fn start_on(&self, holder: &Contender, clock: &Clock, worker: &Worker, shape: &Shape) -> Start {
+        let mut others = worker.kept.iter().filter(|kept| !kept.admits(holder.ask) && !self.passes(holder, &kept.held));
+        if others.any(|kept| !shape.fits(&worker.free.less(&kept.shape))) {
+            return Start::UNKNOWN;
+        }
+        if shape.fits(&worker.free) {
+            return Start::at(clock.now_ms);
+        }
+        let leases = self.state.sessions.get(&worker.session).into_iter().flat_map(|one| self.state.leases_on(one));
+        let own = self.job(holder.job);
+        let ends = leases.filter(|(.., lease)| !lease.ahead).map(|(job, record, lease)| {
+            let is_own_node = holder.ask.nodes > 0 && std::ptr::eq(job, own);
+            let end = if is_own_node { clock.end(clock.since_ms, 0) } else { clock.end_of(job, record, lease) };
+            (end, lease.shape(job.terms.shape()))
+        });
+        let mut free = worker.free;
+        clock.after(ends.collect(), |freed| {
+            free.add(&freed);
+            shape.fits(&free)
+        })
+    }
+}

@@ -1,0 +1,48 @@
+//! Planted bugs in the handling of reserved room.
+
+use proto::{
+    internal::{ChangeReservations, CreateQueue, Reservation, SetQueue, StartMachines, command::Command},
+    v1::report_item::Item,
+};
+use scheduler::State;
+
+use crate::{client::prost_duration, features::REQUEUE_EXIT, plant::Plant};
+
+/// Changes a proposed command, or returns one that is to follow it.
+pub(super) fn tamper(plant: Plant, command: &mut Command, state: &State) -> Option<Command> {
+    let reservations = state.reservations();
+    let holders =
+        |session| reservations.iter().filter(move |one| one.sessions.contains(&session)).map(|one| one.job_id);
+    let tier = |job| Some(state.queue(state.whose(job)?.1)?.preemption?.tier);
+    match (plant, command) {
+        (Plant::ReservationUnyielding, Command::GrantTasks(grant)) => {
+            grant.runs.retain(|run| holders(run.session).all(|holder| tier(holder) >= tier(run.job_id)));
+        }
+        (Plant::ParentIgnored, Command::GrantTasks(grant)) => {
+            let is_nested = |job| state.spec(job).is_some_and(|spec| proto::parent::of(&spec).is_some());
+            grant.runs.retain(|run| !is_nested(run.job_id) || holders(run.session).all(|holder| holder == run.job_id));
+        }
+        (Plant::TurnKept, Command::WorkerReport(report)) => {
+            let mut items = report.report.as_ref()?.items.iter();
+            let end = items
+                .find(|one| matches!(&one.item, Some(Item::Ended(end)) if end.exit_code == REQUEUE_EXIT as i32))?;
+            let added = vec![Reservation { job_id: end.attempt?.job_id, ..Reservation::default() }];
+            return Some(Command::ChangeReservations(ChangeReservations { added, ..Default::default() }));
+        }
+        (
+            Plant::PatienceIgnored,
+            Command::CreateQueue(CreateQueue { settings, .. }) | Command::SetQueue(SetQueue { settings, .. }),
+        ) => {
+            settings.as_mut()?.patience = Some(prost_duration(proto::limits::LONGEST_PATIENCE_MS));
+        }
+        (Plant::ReservationAgeless, Command::ChangeReservations(change)) => {
+            change.moved.iter_mut().for_each(|moved| moved.since_ms = u64::MAX);
+        }
+        (Plant::MachinesReplaced, Command::ForgetMachine(_)) if !reservations.is_empty() => {
+            let (pool, first) = (state.pool_names().pop()?, state.next_machine());
+            return Some(Command::StartMachines(StartMachines { pool, first, count: 1, ..Default::default() }));
+        }
+        _ => {}
+    }
+    None
+}
