@@ -15,6 +15,7 @@ use self::feasibility::feasible;
 pub(crate) use self::summary::describe_end;
 use crate::{
     State,
+    indexes::turn_of,
     job::{Edge, Job, Phase, Record, TaskPhase},
     requirements::Requirements,
     view::state_of,
@@ -160,7 +161,7 @@ impl State {
             let advice = "it starts when more of them are published; check their workers' logs for the cause";
             reasons.push(reason(WaitReason::NoCapacity, 0, detail, advice));
         }
-        reasons.extend(self.reasons_of_placement(id, &ask, pools));
+        reasons.extend(self.reasons_of_placement(id, &ask, pools, &self.barriers(id, turn_of(&job.terms, id), &ask)));
         let may_start = !job.held && job.released && !reasons.iter().any(|one| one.reason() == WaitReason::QueuePaused);
         if may_start {
             reasons.extend(self.reason_of_share(job));

@@ -217,6 +217,11 @@ impl Indexes {
         }
     }
 
+    /// The jobs that tasks of a job have submitted, and that have not ended.
+    pub fn children_of(&self, id: u64) -> impl Iterator<Item = u64> {
+        self.children.range((id, 0)..(id + 1, 0)).map(|(_, child)| *child)
+    }
+
     pub fn set_open(&mut self, id: u64, job: &mut Job, open: bool) {
         if job.indexed.open == open {
             return;

@@ -135,6 +135,7 @@ fn relevant<'h>(state: &State, heard: &'h BTreeSet<u64>) -> &'h BTreeSet<u64> {
 fn run<'s>(mut planner: Planner<'s>, heard: &BTreeSet<u64>, joining: &'s [WorkerDescriptor], cursor: &Cursor) -> Plan {
     let publications = planner.publications(heard);
     planner.add_workers(joining);
+    planner.reserving.is_resumed = !cursor.at.is_empty();
     planner.take_up_reservations();
     let mut search_from_ms = cursor.search_from_ms;
     planner.allow_evictions(search_from_ms);
@@ -142,6 +143,9 @@ fn run<'s>(mut planner: Planner<'s>, heard: &BTreeSet<u64>, joining: &'s [Worker
     if cursor.is_none() {
         planner.grant_ahead();
         search_from_ms = planner.preempting.pause_until_ms(planner.state.time_ms).unwrap_or(search_from_ms);
+    } else {
+        // The rest of the pass is another plan, which knows only what is stored.
+        planner.reserving.held.iter().for_each(|held| held.contest());
     }
     Plan {
         reservations: planner.reservation_changes(),

@@ -69,10 +69,21 @@ impl Eviction {
         self.claimant == 0 && self.max_grace_ms == 0
     }
 
-    /// Whether this request kills an attempt sooner than an earlier one does.
-    pub fn tightens(&self, earlier: Option<&Self>) -> bool {
-        let kill_ms = |one: &Self| if one.is_requeue() { u64::MAX } else { one.since_ms + one.max_grace_ms };
-        kill_ms(self) < earlier.map_or(u64::MAX, kill_ms)
+    /// This request on top of an earlier one: the sooner kill, and any claimant. `None` if it changes nothing.
+    pub fn after(&self, earlier: Option<&Self>) -> Option<Self> {
+        let Some(earlier) = earlier.filter(|earlier| !earlier.is_requeue() && !self.is_requeue()) else {
+            return (!self.is_requeue()).then(|| self.clone());
+        };
+        let sooner = std::cmp::min_by_key(earlier, self, |one| one.since_ms + one.max_grace_ms);
+        if earlier.claimant == 0 && self.claimant != 0 {
+            let max_grace_ms = (sooner.since_ms + sooner.max_grace_ms).saturating_sub(self.since_ms);
+            return Some(Self { max_grace_ms, ..self.clone() });
+        }
+        (sooner != earlier).then(|| Self {
+            since_ms: self.since_ms,
+            max_grace_ms: self.max_grace_ms,
+            ..earlier.clone()
+        })
     }
 
     /// The log time by which the victim should have stopped and saved its checkpoint.

@@ -140,14 +140,16 @@ proptest! {
             let reasons = state.explain(id, None, &[]).unwrap().reasons;
             reasons.into_iter().find(|one| one.reason() == WaitReason::Preempting).unwrap_or_default().detail
         };
-        let (detail, preempts) = (said(&grid.state), !plan.preempt.claims.is_empty());
+        // A later time is the end of a reservation's patience.
+let wakes = plan.wake_ms.is_some_and(|wake_ms| wake_ms < proto::limits::PATIENCE_MS);
+let (detail, preempts) = (said(&grid.state), !plan.preempt.claims.is_empty());
         prop_assert_eq!(detail.contains("about to preempt"), preempts, "{}", detail);
-        prop_assert_eq!(detail.contains("protected"), !preempts && plan.wake_ms.is_some(), "{}", detail);
+        prop_assert_eq!(detail.contains("protected"), !preempts && wakes, "{}", detail);
         grid.plan();
         prop_assert_eq!(dry_run.victims, grid.victims().len() as u64);
         if preempts {
             prop_assert!(said(&grid.state).starts_with("preempting"), "{}", said(&grid.state));
-        } else if plan.wake_ms.is_some() {
+        } else if wakes {
             // The protection ends when the explanation said it would.
             grid.plan();
             prop_assert!(!grid.victims().is_empty(), "{}", detail);
@@ -200,8 +202,8 @@ fn a_million_tiny_tasks_do_not_take_the_freed_room_even_under_a_new_leader() {
     grid.pass(300_000);
     let large = grid.submit(in_queue("urgent", array(1, 4_000))).unwrap();
     grid.plan();
-    // Not even a queue that comes first gets the room.
-    grid.create_queue("first", QueueSettings { tier: Some(2), preempt_after: seconds(3_600), ..Default::default() });
+    // Not even a queue that comes first by its fair share gets the room.
+    grid.create_queue("first", QueueSettings { tier: Some(1), preempt_after: seconds(3_600), ..Default::default() });
     let tiny = grid.submit(in_queue("first", array(1_000_000, 1))).unwrap();
     let victims = grid.victims();
     assert_eq!(victims.len(), 4);

@@ -37,7 +37,8 @@ const EXERCISED: [&str; 13] = [
 const PLANTED_MINUTES: &str = "600";
 
 /// The planted bugs that CI looks for, one of each part that is simulated. `soak` looks for all.
-const PLANTS_IN_CI: [&str; 8] = ["patience-ignored",
+const PLANTS_IN_CI: [&str; 8] = [
+    "patience-ignored",
     "no-fence",
     "ack-before-fsync",
     "weights-ignored",
@@ -48,7 +49,8 @@ const PLANTS_IN_CI: [&str; 8] = ["patience-ignored",
 ];
 
 /// Each scenario, with its length in CI and under `soak`.
-const SCENARIOS: [(&str, [&str; 2], [&str; 2]); 5] = [("shared-grid", ["--seeds", "3"], ["--seeds", "100"]),
+const SCENARIOS: [(&str, [&str; 2], [&str; 2]); 5] = [
+    ("shared-grid", ["--seeds", "3"], ["--seeds", "100"]),
     ("evictions", ["--seeds", "1"], ["--seeds", "20"]),
     ("fixed-demand", ["--seeds", "2"], ["--seeds", "100"]),
     ("slots", ["--slots", "10"], ["--slots", "1000"]),

@@ -2,7 +2,8 @@
 
 use proto::internal::{call_request::Request, call_response::Response};
 use proto::v1::{
-    Constraint, CordonWorkerRequest, CreateQueueRequest, ExplainJobRequest, IndexRange, JobSpec, JobState, PoolSettings, QueueSettings, TaskArray,
+    Constraint, CordonWorkerRequest, CreateQueueRequest, ExplainJobRequest, IndexRange, JobSpec, JobState,
+    PoolSettings, QueueSettings, TaskArray,
 };
 
 use crate::{
@@ -191,30 +192,39 @@ fn in_metrics_mode_only_a_group_with_one_zone_grows_for_a_multi_node_job() {
 
 #[test]
 fn a_pool_grows_for_small_jobs_while_a_large_one_waits_for_a_long_task_or_a_cordon() {
-for (limit, is_cordoned) in [(Some(43_200), false), (None, false), (None, true)] {
- let mut cloud = Cloud::new(&[("a", 9)], 100, pool(4));
- cloud.run_ms = 43_000_000;
- cloud.submit(JobSpec { time_limit: limit.map(|seconds| prost_types::Duration { seconds, nanos: 0 }), ..sample::job() });
- cloud.until(|cloud| cloud.zones_of(1).len() == 1);
- if is_cordoned { cloud.office.ask(2, Request::CordonWorker(CordonWorkerRequest { name: "i-0".to_owned(), ..Default::default() })); }
- cloud.run_ms = 10_000;
- cloud.submit(nodes(4));
- cloud.submit(sample::job());
- assert!(cloud.until(succeeded(3)) < 4 * BOOT_MS);
- cloud.until(|cloud| cloud.living().count() == 1);
- assert_eq!(cloud.instances.len(), 2);
-} }
+    for (limit, is_cordoned) in [(Some(43_200), false), (None, false), (None, true)] {
+        let mut cloud = Cloud::new(&[("a", 9)], 100, pool(4));
+        cloud.run_ms = 43_000_000;
+        cloud.submit(JobSpec {
+            time_limit: limit.map(|seconds| prost_types::Duration { seconds, nanos: 0 }),
+            ..sample::job()
+        });
+        cloud.until(|cloud| cloud.zones_of(1).len() == 1);
+        if is_cordoned {
+            cloud
+                .office
+                .ask(2, Request::CordonWorker(CordonWorkerRequest { name: "i-0".to_owned(), ..Default::default() }));
+        }
+        cloud.run_ms = 10_000;
+        cloud.submit(nodes(4));
+        cloud.submit(sample::job());
+        assert!(cloud.until(succeeded(3)) < 4 * BOOT_MS);
+        cloud.until(|cloud| cloud.living().count() == 1);
+        assert_eq!(cloud.instances.len(), 2);
+    }
+}
 
 #[test]
 fn launches_stop_for_a_job_that_excludes_every_machine_of_the_pool() {
-for (count, label, values, launches) in [(2, "machine", "", 0), (0, "zone", "", 0), (0, "zone", "a b", 6)] {
- let mut cloud = Cloud::new(&[("a", 9), ("b", 9)], 100, pool(4));
- let values = values.split_whitespace().map(str::to_owned).collect();
- let constraints = vec![Constraint { label: label.to_owned(), values, negated: true, ..Constraint::default() }];
- cloud.submit(JobSpec { constraints, ..nodes(count) });
- cloud.pass(30 * BOOT_MS);
- assert_eq!(cloud.instances.len(), launches, "{label}");
-} }
+    for (count, label, values, launches) in [(2, "machine", "", 0), (0, "zone", "", 0), (0, "zone", "a b", 6)] {
+        let mut cloud = Cloud::new(&[("a", 9), ("b", 9)], 100, pool(4));
+        let values = values.split_whitespace().map(str::to_owned).collect();
+        let constraints = vec![Constraint { label: label.to_owned(), values, negated: true, ..Constraint::default() }];
+        cloud.submit(JobSpec { constraints, ..nodes(count) });
+        cloud.pass(30 * BOOT_MS);
+        assert_eq!(cloud.instances.len(), launches, "{label}");
+    }
+}
 
 /// One machine that runs a long task of the preemptible queue `night`, in a pool that tolerates a day's backlog.
 fn occupied(max: u32, urgent: QueueSettings) -> Cloud {

@@ -78,13 +78,13 @@ impl Step<'_> {
             None => (Stopped::default(), Note::JobEnded),
             Some(spans) => {
                 let mut stopped = self.stop(id, &spans);
-                if let Some(max_grace_ms) = cancel.max_grace_ms {
-                    self.hurry(cancel, max_grace_ms);
+                self.hurry(id, cancel);
+                if cancel.max_grace_ms.is_some() {
                     stopped.count += std::mem::take(&mut stopped.asked_before);
                 }
                 let whole = cancel.tasks.is_empty();
                 if cancel.cascade && whole {
-                    self.cancel_dependents(id);
+                    self.cancel_dependents(id, cancel);
                 }
                 if whole && stopped.count > 0 && !cancel.reason.is_empty() {
                     let reason: Arc<str> = cut(&cancel.reason, limits::REASON_BYTES).into();
@@ -103,7 +103,7 @@ impl Step<'_> {
     }
 
     /// Cancels all jobs that wait for this one, and those that wait for them.
-    fn cancel_dependents(&mut self, id: u64) {
+    fn cancel_dependents(&mut self, id: u64, cancel: &CancelTasks) {
         let mut reached = BTreeSet::from([id]);
         let mut next = vec![id];
         while let Some(of) = next.pop() {
@@ -122,6 +122,7 @@ impl Step<'_> {
                 let reason: Arc<str> =
                     format!("job {id}, for which it waited, was cancelled with all behind it").into();
                 self.stop(waiting, &[Span::run(0, count)]);
+                self.hurry(waiting, cancel);
                 self.state.jobs.get_mut(waiting).expect("it was found").extra_mut().reason = Some(reason);
             }
         }

@@ -267,11 +267,12 @@ impl Step<'_> {
     }
 
     /// Bounds the grace of the tasks that a cancel has stopped.
-    pub(super) fn hurry(&mut self, cancel: &CancelTasks, max_grace_ms: u64) {
-        let ordinals = leased(self.state.jobs.get(cancel.job_id).expect("it was looked up"), &cancel.tasks);
+    pub(super) fn hurry(&mut self, id: u64, cancel: &CancelTasks) {
+        let Some(max_grace_ms) = cancel.max_grace_ms else { return };
+        let ordinals = leased(self.state.jobs.get(id).expect("it was looked up"), &cancel.tasks);
         let by = cancel.request.as_ref().map_or("", |request| cut(&request.owner, limits::NAME_BYTES)).into();
         let bound = Eviction { claimant: 0, by, since_ms: self.state.time_ms, max_grace_ms: max_grace_ms.max(1) };
-        self.ask_to_yield(cancel.job_id, ordinals, &bound);
+        self.ask_to_yield(id, ordinals, &bound);
     }
 
     /// Asks leased tasks of a job to stop with the cause `preempted`, or tightens a stop that has begun.
@@ -281,13 +282,15 @@ impl Step<'_> {
         for ordinal in ordinals {
             let record = job.records.get_mut(&ordinal).expect("it was listed");
             let key = AttemptKey { job_id: id, ordinal, attempt: record.attempt };
-            let tightens = eviction.tightens(record.eviction.as_deref());
-            let Some(lease) = record.lease_mut().filter(|lease| lease.kill.is_none() || tightens) else { continue };
+            let tighter = eviction.after(record.eviction.as_deref());
+            let Some(lease) = record.lease_mut().filter(|lease| lease.kill.is_none() || tighter.is_some()) else {
+                continue;
+            };
             let cause = lease.kill.map_or(Cause::Preempted, |kill| kill.cause);
             let is_first = lease.kill.replace(Kill { index: *index, cause }).is_none();
             self.events.push(Event::KillAsked { session: lease.session, key, cause });
             record.evictions += u16::from(is_first && !eviction.is_requeue());
-            record.eviction = Some(Box::new(eviction.clone()));
+            record.eviction = Some(Box::new(tighter.unwrap_or_else(|| eviction.clone())));
         }
         self.touch(id);
     }

@@ -9,7 +9,7 @@ use super::Pool;
 use crate::{
     State,
     job::Asked,
-    plan::Claimant,
+    plan::{Barriers, Claimant},
     pools::TYPE_LABEL,
     queue::DEFAULT,
     requirements::Requirements,
@@ -58,7 +58,7 @@ impl State {
         self.dry_run(job, pools, true)
     }
 
-    /// [`Self::plan_job`] for several jobs. Victims are counted for the first few, since that looks at every lease.
+    /// [`Self::plan_job`] for several jobs. Victims and reservations count for the first few, since that looks at every lease.
     pub fn plan_jobs(&self, jobs: &[JobSubmission], pools: &[Pool]) -> Vec<JobPlan> {
         jobs.iter().enumerate().map(|(position, job)| self.dry_run(job, pools, position < JOBS_WITH_VICTIMS)).collect()
     }
@@ -70,19 +70,22 @@ impl State {
         let most = if job.max_running == 0 { task_count } else { task_count.min(u64::from(job.max_running)) };
         let (mut workers_that_fit, mut workers_free_now, mut startable) = (0, 0, 0u64);
         let willing = |session: &&crate::session::Session| session.accepts() && ask.unmet(&session.about).is_none();
-        for session in self.sessions.values().filter(willing) {
-            let free = session.room_for(0);
+        // The job would be last among its priority.
+        let turn = (-job.priority, u64::MAX);
+        let barriers = if counts_victims { self.barriers(0, turn, &ask) } else { Barriers::default() };
+        for (id, session) in self.sessions.iter().filter(|(_, session)| willing(session)) {
+            let free = if barriers.by_session.contains_key(id) { Shape::default() } else { session.room_for(0) };
             workers_that_fit += u32::from(ask.shapes.iter().any(|shape| shape.fits(&session.about.capacity)));
             workers_free_now += u32::from(ask.shapes.iter().any(|shape| shape.fits(&free)));
             startable = startable.saturating_add(ask.shapes.iter().map(|shape| shape.times(&free)).max().unwrap_or(0));
         }
-        if ask.nodes > 0 && !self.has_room_for_gang(&ask) {
+        if ask.nodes > 0 && !self.has_room_for_gang(&ask, &barriers) {
             startable = 0;
         }
         let tasks_startable_now = startable.min(most).min(self.licenses.room(&ask.licenses));
-        // The job would be last among its priority. If no worker could hold it, the queue's pace predicts nothing.
+        // If no worker could hold it, the queue's pace predicts nothing.
         let waits = tasks_startable_now == 0 && workers_that_fit > 0;
-        let turn = (-job.priority, u64::MAX);
+
         let queue = if job.queue.is_empty() { DEFAULT } else { &job.queue };
         let claimant = Claimant { id: 0, queue, ask: &ask, nodes: job.nodes, spec: &job.spec };
         let unplaced = most.min(self.licenses.room(&ask.licenses)) - tasks_startable_now;
@@ -93,7 +96,7 @@ impl State {
             workers_free_now,
             workers: self.sessions.len() as u32,
             tasks_startable_now,
-            reasons: protection.into_iter().chain(self.reasons_of_placement(0, &ask, pools)).collect(),
+            reasons: protection.into_iter().chain(self.reasons_of_placement(0, &ask, pools, &barriers)).collect(),
             victims,
             infeasible: feasible(&ask.shapes, pools).err().unwrap_or_default(),
             estimated_start_time: if waits { self.start_of_turn(&job.queue, turn) } else { None },

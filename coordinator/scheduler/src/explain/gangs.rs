@@ -17,11 +17,16 @@ struct Count {
 
 impl State {
     /// The reasons why workers can't start a job, whether it has one task or several nodes.
-    pub(super) fn reasons_of_placement(&self, id: u64, ask: &Requirements, pools: &[Pool]) -> Vec<Reason> {
-        let barriers = self.barriers(id, ask);
-        let mut reasons = self.reasons_of_workers(id, ask, pools, &barriers);
+    pub(super) fn reasons_of_placement(
+        &self,
+        id: u64,
+        ask: &Requirements,
+        pools: &[Pool],
+        barriers: &Barriers,
+    ) -> Vec<Reason> {
+        let mut reasons = self.reasons_of_workers(id, ask, pools, barriers);
         if ask.nodes > 0 {
-            reasons.splice(0..0, self.reason_of_sites(id, ask, &barriers));
+            reasons.splice(0..0, self.reason_of_sites(id, ask, barriers));
             // Some workers may have room, while the reserved ones would make up the rest.
             if reasons.len() == 1 && !barriers.by_session.is_empty() {
                 reasons.extend(self.reasons_of_reserved_workers(barriers.by_session.values().copied()));
@@ -49,8 +54,8 @@ impl State {
     }
 
     /// Whether some pool and zone has room for all nodes now.
-    pub(super) fn has_room_for_gang(&self, ask: &Requirements) -> bool {
-        self.sites(0, ask, &self.barriers(0, ask)).values().any(|count| count.free >= ask.nodes)
+    pub(super) fn has_room_for_gang(&self, ask: &Requirements, barriers: &Barriers) -> bool {
+        self.sites(0, ask, barriers).values().any(|count| count.free >= ask.nodes)
     }
 
     fn reason_of_sites(&self, id: u64, ask: &Requirements, barriers: &Barriers) -> Option<Reason> {

@@ -74,6 +74,8 @@ pub(super) struct Reserving<'s> {
     passable: BTreeMap<&'s Requirements, bool>,
     /// The jobs that tasks in the way of a reservation may be waiting for.
     children: BTreeSet<u64>,
+    /// The plan continues a pass, whose first plan has chosen the workers.
+    pub is_resumed: bool,
 }
 
 impl<'s> Planner<'s> {
@@ -88,7 +90,7 @@ impl<'s> Planner<'s> {
                 self.hold(held);
             }
         }
-        self.find_children();
+
         // Every plan does this, so it must leave the budget for progress.
         self.steps = steps;
     }
@@ -103,16 +105,33 @@ impl<'s> Planner<'s> {
         let stage = if restarts { Stage::Restart } else { self.stage(&holder)? };
         let choice = match stage {
             Stage::Restart => self.stay(&holder, &clock, stored),
-            Stage::Workers if stored.sessions.iter().any(|id| self.is_reconnecting(*id)) => {
+            Stage::Workers
+                if self.reserving.is_resumed || stored.sessions.iter().any(|id| self.is_reconnecting(*id)) =>
+            {
                 self.stay(&holder, &clock, stored)
             }
             Stage::Workers => {
                 let sites = self.sites_for(&holder, Some(stored));
-                self.choose(&holder, &clock, &sites, Some(stored))?
+                self.choose(&holder, &clock, &sites, Some(stored)).or_else(|| self.interim(&holder, &clock, stored))?
             }
             _ => Choice::at(self.start_within_limits(&holder, stage, &clock)),
         };
         Some(Held { holder, choice, grown: stored.grown, clock, stage, is_stored: true, matters: true.into() })
+    }
+
+    /// The reservation of a job that has no room to choose from for the moment.
+    fn interim(&self, holder: &Contender, clock: &Clock, stored: &Reservation) -> Option<Choice> {
+        if stored.sessions.is_empty() && stored.pool.is_empty() {
+            // The job has got its part of a limit, and keeps it while its machine boots.
+            return self
+                .state
+                .pool_that_grows_for(self.job(holder.job))
+                .map(|_| Choice::at(clock.end(clock.now_ms, 0)));
+        }
+        let is_silent = |id| self.state.sessions.get(id).is_some_and(|session| session.silent_since_ms.is_some());
+        let mut choice = self.stay(holder, clock, stored);
+        (choice.start, choice.awaits_tasks) = (Start::UNKNOWN, true);
+        (holder.ask.nodes > 0 && stored.sessions.iter().any(is_silent)).then_some(choice)
     }
 
     /// Whether a worker in service is missing from this plan but not silent yet, as after a failover.
@@ -144,9 +163,12 @@ impl<'s> Planner<'s> {
 
     fn begin(&mut self, holder: Contender<'s>, grown: Option<u32>) -> Option<Held<'s>> {
         let has_launch = holder.ask.nodes > 0 && self.launches().contains_key(&holder.job);
+        let is_earlier = |held: &&Rc<Held>| !has_launch && self.state.stands_before(held.holder.job, holder.job);
+        let earlier: Vec<Rc<Held>> = self.reserving.held.iter().filter(is_earlier).cloned().collect();
         let tried = self.reserving.tried.get(holder.queue()).copied().unwrap_or_default();
         let ahead = self.reserving.held.iter().filter(|held| held.holder.standing >= holder.standing).count();
-        if (tried >= limits::RESERVATIONS_OF_A_QUEUE && !has_launch) || ahead >= limits::RESERVATIONS {
+        if (tried.max(earlier.len()) >= limits::RESERVATIONS_OF_A_QUEUE && !has_launch) || ahead >= limits::RESERVATIONS
+        {
             return None;
         }
         let (stage, clock) = (self.stage(&holder)?, self.clock(&holder, self.state.time_ms));
@@ -156,11 +178,12 @@ impl<'s> Planner<'s> {
             return None;
         }
         let mut sites = self.sites_for(&holder, None);
+        let may_boot = sites.is_empty()
+            && stage < Stage::Workers
+            && self.state.pool_that_grows_for(self.job(holder.job)).is_some();
         // Beside a reservation for an earlier job of the queue, a second one is only for a start that is much sooner.
-        let is_earlier = |held: &&Rc<Held>| !has_launch && self.state.stands_before(held.holder.job, holder.job);
-        let earlier: Vec<Rc<Held>> = self.reserving.held.iter().filter(is_earlier).cloned().collect();
         sites.retain(|site| !earlier.iter().any(|held| held.is_near() && held.choice.overlaps(site)));
-        if sites.is_empty() {
+        if sites.is_empty() && !may_boot {
             return None;
         }
         self.count_try(&holder);
@@ -216,7 +239,10 @@ impl<'s> Planner<'s> {
         {
             worker.kept.push(Kept { held: held.clone(), shape: worker.about.capacity, is_new: true });
         }
-        self.reserving.held.push(held);
+        self.reserving.held.push(held.clone());
+        if held.choice.start.awaits_parent {
+            self.find_children(&held);
+        }
     }
 
     /// Ends a job's reservation, if it has one.

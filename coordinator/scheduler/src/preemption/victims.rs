@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::v1::AttemptKey;
 
-use super::Eviction;
 use crate::{
     Feature, State,
     job::{Job, Lease, Record},
@@ -107,7 +106,8 @@ impl State {
         let safe_until_ms = lease.granted_ms.saturating_add(queue.policy.protection_ms(record.evictions));
         let victim = Victim { key, job, queue, lease, safe_until_ms };
         // An attempt that is stopping with its own grace may take days.
-        let may_hurry = self.has(Feature::TighterStops) && record.eviction.as_deref().is_none_or(Eviction::is_requeue);
+        let may_hurry =
+            self.has(Feature::TighterStops) && record.eviction.as_deref().is_none_or(|stop| stop.claimant == 0);
         // A lease that was granted ahead has no room to give.
         victim.leases().all(|(_, lease)| (lease.kill.is_none() || may_hurry) && !lease.ahead).then_some(victim)
     }
@@ -128,7 +128,7 @@ impl State {
         let (mut room, mut overdue_ms) = (Shape::default(), 0);
         for (job, record, lease) in self.leases_on(session) {
             let eviction =
-                record.eviction.as_deref().filter(|one| !one.is_requeue() && one.overdue_ms() > self.time_ms);
+                record.eviction.as_deref().filter(|one| one.claimant != 0 && one.overdue_ms() > self.time_ms);
             if let Some(eviction) = eviction.filter(|_| !lease.ahead) {
                 room.add(&lease.shape(job.terms.shape()));
                 overdue_ms = overdue_ms.max(eviction.overdue_ms());

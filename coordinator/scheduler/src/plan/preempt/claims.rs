@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proto::internal::preempt::Release;
+use proto::internal::{Reservation, preempt::Release};
 
 use crate::{
     plan::{Planner, Worker, lanes::Head},
@@ -102,11 +102,21 @@ impl<'s> Planner<'s> {
                 sites.values().any(|count| *count >= ask.nodes)
             };
             let standing = || self.contender(0, ask).standing;
+            // Another job's reservation might keep it out, and the claim would be made and released again and again.
+            let may_bar = |other: &Reservation| {
+                let is_shared = ask.nodes > 0
+                    || self.room(bucket, ask.shape()) < u64::MAX
+                    || claims.iter().any(|(id, _)| other.sessions.contains(id));
+                is_shared
+                    && line.get_min().is_some_and(|(_, id)| id != other.job_id)
+                    && state.by_standing(other.job_id).0 >= Some(standing())
+            };
             claimed().any(|worker| fits(worker, worker.free))
                 && standing() > holder.standing
                 && self.is_served_before(bucket, claimant.bucket)
                 && self.open(bucket)
                 && line.iter().any(|turn| self.pending(&Head { turn, grown: None, bucket }) > 0)
+                && !state.reservations().iter().any(may_bar)
                 && !can_start(&|_| true)
                 && can_start(&|claim| claim.job != holder.job && state.by_standing(claim.job).0 >= Some(standing()))
         })

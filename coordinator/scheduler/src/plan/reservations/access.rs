@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Held, Start};
 use crate::{
     State,
+    indexes::{QueuePosition, turn_of},
     plan::{Planner, Worker, lanes::Head},
     requirements::Requirements,
     reservations::Standing,
@@ -16,8 +17,8 @@ use crate::{
 const CHILD_WAIT_MS: u64 = 3_000;
 /// The most jobs that a plan looks at, of those that the tasks of one job have submitted.
 const CHILDREN: usize = 64;
-/// The most submitting jobs that a plan looks at.
-const PARENTS: usize = 256;
+/// The most such jobs in all.
+const ALL_CHILDREN: usize = 1_024;
 
 /// A job that wants room.
 #[derive(Debug, Clone, Copy)]
@@ -27,6 +28,7 @@ pub(in crate::plan) struct Contender<'a> {
     pub owner: &'a str,
     pub ask: &'a Requirements,
     pub standing: Standing,
+    pub turn: QueuePosition,
 }
 
 impl<'a> Contender<'a> {
@@ -64,12 +66,12 @@ impl State {
     }
 
     /// Asks the planner which reservations keep a job out.
-    pub(crate) fn barriers(&self, id: u64, ask: &Requirements) -> Barriers {
+    pub(crate) fn barriers(&self, id: u64, turn: QueuePosition, ask: &Requirements) -> Barriers {
         if self.reservations().is_empty() || !self.queues.contains_key(&*ask.queue) {
             return Barriers::default();
         }
         let planner = Planner::of_responsive(self);
-        let job = planner.contender(id, ask);
+        let job = Contender { turn, ..planner.contender(id, ask) };
         let barrier = |held: &Held| Barrier {
             job: held.holder.job,
             outranks: Some(held.holder.standing).filter(|standing| *standing > job.standing),
@@ -77,7 +79,8 @@ impl State {
         };
         // The job is kept out only if each of its alternatives is, and a time limit has to suit every reservation.
         let on = |worker: &Worker| {
-            let shapes = ask.shapes.iter().filter(|shape| shape.fits(&worker.free));
+            let shapes =
+                ask.shapes.iter().filter(|shape| shape.fits(&worker.free) && ask.unmet(worker.about).is_none());
             let held = shapes.map(|shape| worker.barrier(ask, shape, |held| planner.passes(&job, held)).map(barrier));
             let binding = worker.kept.iter().filter(|kept| !planner.passes(&job, &kept.held));
             let backfill_ms = binding.map(|kept| barrier(&kept.held).backfill_ms).min()?;
@@ -86,7 +89,7 @@ impl State {
         let mut pools = self.pools.keys().filter(|pool| self.fits_machine(id, pool));
         Barriers {
             by_session: planner.workers.iter().filter_map(on).collect(),
-            of_limit: ask.shapes.iter().find_map(|shape| planner.allowance_of(&job, shape).1).map(barrier),
+            of_limit: ask.shapes.iter().map(|shape| planner.allowance_of(&job, shape).1.map(barrier)).min().flatten(),
             of_places: pools.find_map(|pool| planner.keeper_of_places(&job, pool)).map(barrier),
         }
     }
@@ -98,13 +101,15 @@ impl<'s> Planner<'s> {
         's: 'a,
     {
         let standing = self.state.queues[&*ask.queue].standing(&self.loads[&*ask.queue].0, ask.shape(), ask.nodes);
-        Contender { job, owner: self.state.jobs.get(job).map_or("", |job| &job.terms.owner), ask, standing }
+        let terms = self.state.jobs.get(job).map(|job| &job.terms);
+        let (owner, turn) = terms.map_or(("", (0, u64::MAX)), |terms| (&*terms.owner, turn_of(terms, job)));
+        Contender { job, owner, ask, standing, turn }
     }
 
     /// Whether a job comes before another, whatever the fair shares and whoever has waited longer.
     pub(in crate::plan) fn outranks(&self, job: &Contender, other: &Contender) -> bool {
         match job.queue() == other.queue() {
-            true => self.state.stands_before(job.job, other.job),
+            true => job.turn < other.turn,
             false => job.standing > other.standing,
         }
     }
@@ -116,7 +121,8 @@ impl<'s> Planner<'s> {
             let first = self.reserving.held.iter().find(|one| [job.job, held.holder.job].contains(&one.holder.job));
             first.is_some_and(|own| own.holder.job == job.job && own.holder.standing >= held.holder.standing)
         };
-        self.reserving.children.contains(&job.job) || self.outranks(job, &held.holder) || is_senior()
+        let is_awaited = held.choice.start.awaits_parent && self.reserving.children.contains(&job.job);
+        is_awaited || self.outranks(job, &held.holder) || is_senior()
     }
 
     /// Whether a task of a job may start on a worker now, as far as room and reservations go.
@@ -163,30 +169,21 @@ impl<'s> Planner<'s> {
     }
 
     /// Notes the jobs that tasks in the way of a reservation have submitted, directly or not.
-    pub(super) fn find_children(&mut self) {
+    pub(super) fn find_children(&mut self, held: &Held) {
         let state = self.state;
-        let children = &state.indexes.children;
-        let parents = std::iter::successors(children.get_min(), |(parent, _)| children.get_next(&(parent + 1, 0)));
-        let is_in_the_way = |held: &Held, id: u64| {
-            let runs_on = |session| state.sessions[session].holds.leases.range((id, 0)..(id + 1, 0)).next().is_some();
-            held.choice.sessions.iter().any(runs_on) || held.stage.is_shared(&held.holder, self.job(id))
-        };
-        let running =
-            parents.map(|(id, _)| *id).filter(|id| state.jobs.get(*id).is_some_and(|job| job.counts.active() > 0));
-        let (mut found, mut wait_ms) = (BTreeSet::new(), None);
-        // A child's id is above its parent's, so one pass finds all descendants.
-        for parent in running.take(if self.reserving.held.is_empty() { 0 } else { PARENTS }) {
-            if found.contains(&parent) || self.reserving.held.iter().any(|held| is_in_the_way(held, parent)) {
-                for (_, child) in children.range((parent, 0)..(parent + 1, 0)).take(CHILDREN) {
-                    match CHILD_WAIT_MS.saturating_sub(state.wall_ms.abs_diff(self.job(*child).created_ms)) {
-                        0 => _ = found.insert(*child),
-                        left_ms => wait_ms = Some(wait_ms.unwrap_or(left_ms).min(left_ms)),
-                    }
+        let is_reserved = |id: &u64| held.choice.sessions.is_empty() || held.choice.sessions.binary_search(id).is_ok();
+        let leases =
+            state.sessions.iter().filter(|(id, _)| is_reserved(id)).flat_map(|(_, session)| &session.holds.leases);
+        let mut parents: BTreeSet<u64> = leases.map(|(id, _)| *id).collect();
+        parents.retain(|id| !held.choice.sessions.is_empty() || held.stage.is_shared(&held.holder, self.job(*id)));
+        while let Some(parent) = parents.pop_first().filter(|_| self.reserving.children.len() < ALL_CHILDREN) {
+            for child in state.indexes.children_of(parent).take(CHILDREN) {
+                match CHILD_WAIT_MS.saturating_sub(state.wall_ms.abs_diff(self.job(child).created_ms)) {
+                    0 => parents.extend(self.reserving.children.insert(child).then_some(child)),
+                    left_ms => self.wake_at(Some(state.time_ms + left_ms)),
                 }
             }
         }
-        self.reserving.children = found;
-        self.wake_at(wait_ms.map(|wait_ms| state.time_ms + wait_ms));
     }
 
     /// Serves those jobs and the ones with a reservation, which may stand behind a job like them that is kept out.

@@ -148,9 +148,8 @@ impl<'s> Planner<'s> {
 
     /// The moment at which a limit allows a job. This looks at every lease.
     pub(super) fn start_within_limits(&self, holder: &Contender, stage: Stage, clock: &Clock) -> Start {
-        let leases = self.state.sessions.values().flat_map(|session| self.state.leases_on(session));
-        let ends = leases.filter(|(job, ..)| stage.is_shared(holder, job));
-        let ends = ends.map(|(job, record, lease)| (clock.end_of(job, record, lease), (job, lease)));
+        let ends = self.state.sessions.values().flat_map(|session| self.ends_on(holder, *clock, session));
+        let ends = ends.filter(|(_, (job, _))| stage.is_shared(holder, job));
         let mut taken = self.taken_of(holder.owner, holder.ask);
         clock.after(ends.collect(), |(job, lease)| {
             match stage {

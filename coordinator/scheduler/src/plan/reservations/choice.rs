@@ -138,11 +138,12 @@ impl<'s> Planner<'s> {
         let now = Start::at(clock.now_ms);
         Choice {
             start: chosen.iter().fold(now, |start, one| start.and(one.start)),
-            site: (holder.ask.nodes > 0).then(|| (site.0.to_owned(), site.1.to_owned())),
+            site: (holder.ask.nodes > 0 && !(site.0.is_empty() && chosen.is_empty()))
+                .then(|| (site.0.to_owned(), site.1.to_owned())),
             sessions: rooms.iter().map(|(id, _)| *id).collect(),
             workers: rooms.iter().filter_map(|(id, shape)| Some((self.position_of(*id)?, *shape))).collect(),
             needs_places: chosen.iter().any(|one| one.is_place),
-            awaits_tasks: chosen.iter().any(|one| one.on.is_some() && one.start != now),
+            awaits_tasks: chosen.iter().any(|one| (one.on.is_some() && one.start != now) || !one.start.is_known()),
         }
     }
 
@@ -179,6 +180,7 @@ impl<'s> Planner<'s> {
         let most = state.machines_to_come(site.pool, site.zone, holder.ask).min(holder.ask.nodes) as usize;
         let free = (pool.max as usize).saturating_sub(sessions.len()).min(most);
         let booted = Start { due_ms: clock.now_ms + pool.boot_ms.max(1), is_certain: false, ..Start::at(clock.now_ms) };
+        let booted = if self.keeper_of_places(holder, site.pool).is_some() { Start::UNKNOWN } else { booted };
         let taken = sessions.iter().filter(|_| free < most).filter_map(|id| {
             let session = &state.sessions[id];
             let suits =
@@ -199,7 +201,9 @@ impl<'s> Planner<'s> {
 
     /// Whether a pool has started a machine for other work since a multi-node job's reservation, and it has run nothing yet.
     pub(super) fn is_new_machine(&self, worker: &Worker, held: &Held) -> bool {
-        let health = &self.state.sessions[&worker.session].health;
+        let Some(health) = self.state.sessions.get(&worker.session).map(|session| &session.health) else {
+            return false;
+        };
         let is_unused = worker.leases == 0 && health.succeeded_ms.is_none() && health.failing_since_ms == 0;
         let pool = self.state.pools.get(&*worker.about.pool).filter(|_| is_unused && held.choice.awaits_tasks);
         pool.and_then(|pool| pool.machines.get(&pool.machine_of(worker.about)?)).is_some_and(|machine| {

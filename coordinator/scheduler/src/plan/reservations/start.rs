@@ -2,8 +2,9 @@
 
 use super::Contender;
 use crate::{
-    job::{Job, Lease, Record},
+    job::{Job, Lease},
     plan::{Planner, Worker},
+    session::Session,
     shape::Shape,
 };
 
@@ -13,6 +14,8 @@ const SHORT_MS: u64 = 60_000;
 /// The moment at which some room is free. All times are log times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Start {
+    /// A task in the way has submitted a job that hasn't ended. Such tasks are counted on last.
+    pub awaits_parent: bool,
     /// The estimate; `u64::MAX` if there is none.
     pub due_ms: u64,
     /// Time limits enforce the estimate.
@@ -24,10 +27,11 @@ pub(crate) struct Start {
 }
 
 impl Start {
-    pub const UNKNOWN: Self = Self { due_ms: u64::MAX, is_certain: false, backfill_ms: u64::MAX, review_ms: None };
+    pub const UNKNOWN: Self =
+        Self { awaits_parent: false, due_ms: u64::MAX, is_certain: false, backfill_ms: u64::MAX, review_ms: None };
 
     pub fn at(time_ms: u64) -> Self {
-        Self { due_ms: time_ms, is_certain: true, backfill_ms: time_ms, review_ms: None }
+        Self { awaits_parent: false, due_ms: time_ms, is_certain: true, backfill_ms: time_ms, review_ms: None }
     }
 
     pub fn is_known(&self) -> bool {
@@ -37,6 +41,7 @@ impl Start {
     /// The start of a job that waits for both.
     pub fn and(self, other: Self) -> Self {
         let both = Self {
+            awaits_parent: self.awaits_parent || other.awaits_parent,
             due_ms: self.due_ms.max(other.due_ms),
             is_certain: self.is_certain && other.is_certain,
             backfill_ms: self.backfill_ms.max(other.backfill_ms),
@@ -60,13 +65,6 @@ impl Clock {
         start.backfill_ms <= self.now_ms + self.patience_ms
     }
 
-    pub fn end_of(&self, job: &Job, record: &Record, lease: &Lease) -> Start {
-        match record.eviction.as_deref() {
-            Some(stop) => self.end(stop.since_ms, stop.stopped_ms() - stop.since_ms),
-            None => self.end(lease.granted_ms, job.terms.ask.time_limit_ms),
-        }
-    }
-
     /// The end of a task that began at a time, with a limit or with 0 for none.
     pub fn end(&self, began_ms: u64, limit_ms: u64) -> Start {
         // The patience grows with the wait, so that a stream of long tasks can't keep the start unknown for ever.
@@ -78,7 +76,7 @@ impl Clock {
             Start::UNKNOWN
         } else if limit_ms == 0 {
             let backfill_ms = self.now_ms + SHORT_MS.min(self.patience_ms);
-            Start { due_ms: overdue_ms, is_certain: false, backfill_ms, review_ms }
+            Start { awaits_parent: false, due_ms: overdue_ms, is_certain: false, backfill_ms, review_ms }
         } else {
             Start { is_certain: self.now_ms < limit_end_ms, review_ms, ..Start::at(limit_end_ms.max(self.now_ms)) }
         }
@@ -99,9 +97,34 @@ impl Clock {
     }
 }
 
-impl Planner<'_> {
+impl<'s> Planner<'s> {
     pub(super) fn clock(&self, holder: &Contender, since_ms: u64) -> Clock {
         Clock { now_ms: self.state.time_ms, since_ms, patience_ms: self.state.queues[holder.queue()].patience_ms() }
+    }
+
+    /// The expected end of each lease of a worker.
+    pub(super) fn ends_on<'a>(
+        &'a self,
+        holder: &Contender,
+        clock: Clock,
+        session: &'a Session,
+    ) -> impl Iterator<Item = (Start, (&'a Job, &'a Lease))> + use<'a, 's> {
+        let own_gang = (holder.ask.nodes > 0).then_some(holder.job);
+        session.holds.leases.iter().filter_map(move |&(id, ordinal)| {
+            let job = self.job(id);
+            let record = job.records.get(&ordinal)?;
+            let lease = record.lease()?;
+            let end = match record.eviction.as_deref() {
+                Some(stop) => clock.end(stop.since_ms, stop.stopped_ms() - stop.since_ms),
+                // The job's own nodes were asked to stop when it got the reservation.
+                None if own_gang == Some(id) => {
+                    clock.end(if clock.since_ms > 0 { clock.since_ms } else { clock.now_ms }, 0)
+                }
+                None => clock.end(lease.granted_ms, job.terms.ask.time_limit_ms),
+            };
+            let awaits_parent = self.state.indexes.children_of(id).next().is_some();
+            Some((Start { awaits_parent, ..end }, (job, lease)))
+        })
     }
 
     /// The moment at which a worker has room of this shape for a job.
@@ -113,16 +136,11 @@ impl Planner<'_> {
         if shape.fits(&worker.free) {
             return Start::at(clock.now_ms);
         }
-        let leases = self.state.sessions.get(&worker.session).into_iter().flat_map(|one| self.state.leases_on(one));
-        let own = self.job(holder.job);
-        let ends = leases.filter(|(.., lease)| !lease.ahead).map(|(job, record, lease)| {
-            let is_own_node = holder.ask.nodes > 0 && std::ptr::eq(job, own);
-            let end = if is_own_node { clock.end(clock.since_ms, 0) } else { clock.end_of(job, record, lease) };
-            (end, lease.shape(job.terms.shape()))
-        });
+        let ends =
+            self.state.sessions.get(&worker.session).into_iter().flat_map(|one| self.ends_on(holder, *clock, one));
         let mut free = worker.free;
-        clock.after(ends.collect(), |freed| {
-            free.add(&freed);
+        clock.after(ends.filter(|(_, (_, lease))| !lease.ahead).collect(), |(job, lease)| {
+            free.add(&lease.shape(job.terms.shape()));
             shape.fits(&free)
         })
     }

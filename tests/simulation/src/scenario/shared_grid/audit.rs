@@ -99,11 +99,12 @@ impl View<'_> {
         for held in reservations.iter().filter(|held| held.sessions.contains(&worker.session) && held.job_id != job.id)
         {
             let Some(holder) = self.jobs.iter().find(|other| other.id == held.job_id) else { continue };
+            let takes_all = self.cpu_milli(holder.id) == worker.capacity.unwrap_or_default().cpu_milli;
             let needs_ms = if self.limit_ms(job.id) > 0 { self.limit_ms(job.id) } else { PATIENCE_MS };
             let mut reserved = self.workers.iter().filter(|other| held.sessions.contains(&other.session));
             wrong = if job.queue != holder.queue && self.standing(job) > self.standing(holder) {
                 "R1"
-            } else if held.sessions.iter().any(|id| of_parent.contains(id)) {
+            } else if takes_all && held.sessions.iter().any(|id| of_parent.contains(id)) {
                 "R3"
             } else if reserved.any(|other| self.free_at_ms(held, other, 0) > self.state.time_ms() + needs_ms) {
                 "R4"
