@@ -109,7 +109,7 @@ impl Run {
         match (&self.job_ids[..], self.reason.as_deref()) {
             ([job], _) => format!("job {job} {state}"),
             ([first, .., last], _) => format!("jobs {first}-{last} {state}"),
-            ([], Some("waiting")) => "waiting for the previous run".to_owned(),
+            ([], Some("waiting")) => "waiting to start".to_owned(),
             ([], reason) => format!("no run ({})", reason.unwrap_or("unknown")),
         }
     }

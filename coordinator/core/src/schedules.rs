@@ -4,6 +4,7 @@
 
 mod calls;
 mod jobs;
+mod postponed;
 mod questions;
 mod timetable;
 mod trusted_clock;
@@ -130,6 +131,6 @@ impl Schedules {
 
     /// The handlers of the calls that ask the calendar.
     pub(crate) fn handlers(&mut self) -> Handlers<'_> {
-        Handlers::new(&mut self.questions, self.trusted_ms)
+        Handlers::new(&mut self.questions, self.timetable.postponed(), self.trusted_ms)
     }
 }

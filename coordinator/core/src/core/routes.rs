@@ -246,7 +246,7 @@ calls! {
     ResumeSchedule(asked) AnySubmitter Write Permission::SubmitSomewhere =>
         schedules.handlers().resume(context, &asker, asked);
     RunSchedule(asked)    AnySubmitter Write Permission::SubmitSomewhere =>
-        schedules.handlers().run(context, marks, asker, asked);
+        schedules.handlers().run(context, (marks, paces), asker, asked);
     BackfillSchedule(asked) AnySubmitter Write Permission::SubmitSomewhere =>
         schedules.handlers().backfill(context, marks, asker, asked);
     DeleteSchedule(asked) Clients Write Permission::AnyRole => schedules::delete(context, &asker, asked);

@@ -17,6 +17,7 @@ use scheduler::{Rejection, ScheduleOutcome, State};
 
 use super::{
     jobs,
+    postponed::Postponed,
     questions::{Kind, PendingWrite, Purpose, Questions, expression_of},
     timetable, trusted_clock,
 };
@@ -27,6 +28,7 @@ use crate::{
     core::context::Context,
     jobs::{
         delay::{time_ms, timestamp},
+        rate_limit::Paces,
         requests,
         submission::duration_ms,
     },
@@ -105,13 +107,14 @@ pub(crate) fn delete(
 /// The handlers that ask the calendar before they answer or propose.
 pub(crate) struct Handlers<'s> {
     questions: &'s mut Questions,
+    postponed: &'s Postponed,
     /// The time of day; absent while the members' clocks can't be trusted.
     trusted_ms: Option<i64>,
 }
 
 impl<'s> Handlers<'s> {
-    pub(super) fn new(questions: &'s mut Questions, trusted_ms: Option<i64>) -> Self {
-        Self { questions, trusted_ms }
+    pub(super) fn new(questions: &'s mut Questions, postponed: &'s Postponed, trusted_ms: Option<i64>) -> Self {
+        Self { questions, postponed, trusted_ms }
     }
 
     pub(crate) fn set(
@@ -165,13 +168,18 @@ impl<'s> Handlers<'s> {
     pub(crate) fn run(
         &mut self,
         context: &mut Context,
-        marks: &Marks,
+        (marks, paces): (&Marks, &mut Paces),
         asker: Asker,
         mut asked: v1::RunScheduleRequest,
     ) -> Result<(), Refusal> {
-        marks.check_new_work(context)?;
         let request = stamp("run", &asker, &mut asked, |asked| &mut asked.request_id);
         let schedule = context.state().find_schedule(&asker.caller.name, &asked.name)?;
+        let fire = Command::FireSchedule(FireSchedule { request: request.clone(), ..FireSchedule::default() });
+        if !context.state().was_answered(&fire) {
+            marks.check_new_work(context)?;
+            let queues = schedule.definition.iter().flat_map(|definition| &definition.queues);
+            paces.take(context, &asker.caller.name, queues.map(String::as_str).collect())?;
+        }
         let question = Question::Check { expression: expression_of(schedule), at_ms: context.wall_ms() };
         let kind = Kind::Run { version: schedule.version };
         self.ask(context, question, PendingWrite { asker, request, name: asked.name, kind });
@@ -225,8 +233,7 @@ impl<'s> Handlers<'s> {
                 definition.blobs = blobs.into_iter().collect();
                 // A queue that is full or drained now may take the jobs when their slot comes.
                 if let Err(rejection) = context.state().check_submit(&caller.name, &mut jobs)
-                    && rejection.code != Code::ResourceExhausted
-                    && rejection.reason != "QUEUE_DRAINING"
+                    && !rejection.is_passing()
                 {
                     return Err(rejection.into());
                 }
@@ -310,6 +317,7 @@ impl<'s> Handlers<'s> {
     fn view(&self, context: &Context, schedule: &Schedule, shows: impl Fn(u32) -> bool) -> v1::Schedule {
         let mut view = context.state().schedule_view(schedule, shows);
         view.warnings.extend(jobs::warning(context.state(), schedule, context.wall_ms()));
+        view.warnings.extend(self.postponed.warning(schedule));
         if timetable::is_ahead(schedule, context.wall_ms()) {
             view.warnings.push(format!(
                 "a wrong clock has moved its last slot to {}, and nothing fires before that; reset it with `millgrid \

@@ -12,9 +12,15 @@ use scheduler::SLOT_AHEAD_MS;
 
 use super::{
     jobs,
+    postponed::{Postponed, RETRY_MS},
     questions::{Purpose, Questions, expression_of},
 };
-use crate::{calendar::Question, core::context::Context, raft::proposals::Waiter};
+use crate::{
+    calendar::Question,
+    core::context::Context,
+    raft::proposals::Waiter,
+    refusal::{Code, shortened},
+};
 
 /// A slot that is at most this late always fires, so that a failover or a minute of distrust in the clocks loses none.
 const LEAST_CATCH_UP_MS: u64 = 120_000;
@@ -34,6 +40,7 @@ pub(super) struct Timetable {
     windows: BTreeMap<u64, Window>,
     /// The schedules whose firing is on its way through the log.
     firing: BTreeSet<u64>,
+    postponed: Postponed,
     is_ending_delays: bool,
     /// The times of day in which nothing is due.
     idle: std::ops::Range<i64>,
@@ -66,6 +73,10 @@ impl Timetable {
     /// The number of schedules that are not paused and can't fire.
     pub(super) fn stalled(&self) -> u64 {
         self.stalled
+    }
+
+    pub(super) fn postponed(&self) -> &Postponed {
+        &self.postponed
     }
 
     /// Has the next look pass over the schedules.
@@ -106,6 +117,7 @@ impl Timetable {
         // A clone takes microseconds, and leaves the context free for proposals.
         let state = context.state().clone();
         self.windows.retain(|id, _| state.schedule_by_id(*id).is_some());
+        self.postponed.prune(&state);
         let (mut next_ms, mut cost) = (time_ms.saturating_add(IDLE_MS), 0);
         self.stalled = 0;
         for schedule in state.schedules() {
@@ -118,19 +130,24 @@ impl Timetable {
             if schedule.waiting.is_some() || !schedule.backfill.is_empty() {
                 next_ms = next_ms.min(time_ms.saturating_add(WAITING_MS));
             }
+            let is_postponed = self.postponed.get(schedule.id).is_some();
+            if is_postponed {
+                next_ms = next_ms.min(time_ms.saturating_add_unsigned(RETRY_MS));
+            }
             if schedule.paused.is_none() {
                 let slots = self.slots(context, questions, schedule, time_ms);
                 let is_stalled = is_ahead(schedule, time_ms) || matches!(slots, Slots::Unknown);
                 if let Slots::Known(slots) = slots {
                     let (past, future) = slots.split_at(slots.partition_point(|slot| slot.time_ms <= time_ms));
                     next_ms = future.first().map_or(next_ms, |slot| slot.time_ms.min(next_ms));
-                    // The queued run goes first, or it would make this slot an overlap. A backfill goes last.
-                    if schedule.waiting.is_none() || firing.is_none() {
+                    // The queued run goes first if it can, or it would make this slot an overlap. A backfill goes last.
+                    if schedule.waiting.is_none() || firing.is_none() || is_postponed {
                         firing = due(schedule, past, time_ms).or(firing);
                     }
                 }
                 self.stalled += u64::from(is_stalled);
             }
+            let firing = firing.and_then(|due| self.postponed.next(schedule.id, due, context.now_ms()));
             if let Some(firing) = firing.filter(|_| !self.firing.contains(&schedule.id)) {
                 next_ms = time_ms;
                 if cost < PASS_COST {
@@ -157,23 +174,33 @@ impl Timetable {
         &self.windows[&schedule.id].slots
     }
 
-    /// Completes a firing with the jobs that the owner may submit now, and returns its cost.
+    /// Completes a firing with the jobs that the owner may submit now, proposes or postpones it, and returns its cost.
     fn propose(&mut self, context: &mut Context, schedule: &Schedule, mut fire: FireSchedule, time_ms: i64) -> usize {
         fire.request = Some(Request { owner: schedule.owner.clone(), ..Request::default() });
         (fire.name, fire.version) = (schedule.name.clone(), schedule.version);
-        if let Some(slot) = fire.slot.as_ref().filter(|slot| fire.missed_ms != Some(slot.time_ms)) {
+        let mut passing = None;
+        if let Some(slot) =
+            fire.slot.as_ref().filter(|slot| fire.refusal.is_none() && fire.missed_ms != Some(slot.time_ms))
+        {
             let caller = jobs::credentials(context.state(), schedule, time_ms);
             match caller.and_then(|caller| jobs::of_schedule(context, caller, schedule, slot)) {
                 Ok(jobs) => fire.jobs = jobs,
-                Err(refused) => fire.refusal = Some(crate::refusal::shortened(refused)),
+                Err(refused) if refused.code == Code::Unavailable as i32 => passing = Some(refused),
+                Err(refused) => fire.refusal = Some(shortened(refused)),
             }
         }
         let cost = FIRING_COST + fire.jobs.len();
+        if let Some(refusal) = passing.or_else(|| context.state().passing_refusal(schedule, &fire).map(Into::into)) {
+            let refused = FireSchedule { jobs: Vec::new(), refusal: Some(shortened(refusal)), ..fire };
+            self.postponed.insert(schedule.id, refused, cost, context.now_ms());
+            return cost;
+        }
         // If too many writes are waiting, the slot stays due.
         match context.propose(Command::FireSchedule(fire), Waiter::Timetable(Some(schedule.id))) {
             Ok(()) => self.firing.insert(schedule.id),
             Err(_) => return PASS_COST,
         };
+        self.postponed.remove(schedule.id);
         cost
     }
 }

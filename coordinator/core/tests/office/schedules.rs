@@ -405,3 +405,62 @@ fn a_delayed_job_starts_at_its_time_despite_a_wrong_clock_and_a_failover() {
     grid.pass_seconds(1);
     assert_eq!(state(&grid), JobState::Queued);
 }
+
+fn drain(draining: bool) -> Request {
+    let settings = Some(v1::QueueSettings { draining: Some(draining), ..Default::default() });
+    Request::SetQueue(v1::SetQueueRequest { name: "default".to_owned(), settings, ..Default::default() })
+}
+
+#[test]
+fn a_slot_waits_out_a_drained_queue_until_the_next_one_is_due() {
+    let mut grid = Grid::new();
+    grid.set(&admin(), SetScheduleRequest { overlap: Overlap::Replace.into(), ..every("* * * * *") });
+    grid.pass_seconds(60);
+    grid.call(&admin(), drain(true)).unwrap();
+    grid.pass_seconds(100);
+    assert_eq!(grid.runs(), [(1, RAN), (2, SlotReason::Refused)]);
+    assert_eq!(grid.office.core.state().job(1).unwrap().state(), JobState::Queued);
+    grid.fail_over();
+    grid.pass_seconds(3);
+    let get = Request::GetSchedule(v1::GetScheduleRequest { name: "nightly".to_owned(), owner: String::new() });
+    let Response::Schedule(schedule) = grid.call(&admin(), get).unwrap() else { panic!() };
+    assert!(schedule.warnings[0].contains("queue `default` is drained"), "{:?}", schedule.warnings);
+    grid.call(&admin(), drain(false)).unwrap();
+    grid.pass_seconds(3);
+    assert_eq!(grid.runs(), [(1, RAN), (2, SlotReason::Refused), (3, RAN)]);
+}
+
+#[test]
+fn a_backfill_outwaits_a_refusal_that_is_too_long_for_a_regular_slot() {
+    let mut grid = Grid::new();
+    grid.set(&admin(), every("1 0 * * *"));
+    grid.call(&admin(), drain(true)).unwrap();
+    let [start_time, end_time] =
+        [2, 0].map(|days| Some(Timestamp { seconds: START_MS / 1_000 - days * 86_400, nanos: 0 }));
+    let backfill =
+        v1::BackfillScheduleRequest { name: "nightly".to_owned(), start_time, end_time, ..Default::default() };
+    grid.call(&admin(), Request::BackfillSchedule(backfill)).unwrap();
+    let entries = grid.office.index;
+    grid.pass_seconds(35);
+    assert!(grid.office.index - entries < 5, "waiting writes nothing to the log");
+    grid.leap(2 * HOUR);
+    grid.call(&admin(), drain(false)).unwrap();
+    grid.pass_seconds(3);
+    assert_eq!(grid.runs(), [(1, SlotReason::Refused), (1 - 2 * 24 * 60, RAN)]);
+}
+
+#[test]
+fn an_extra_run_counts_against_the_rate_of_submits_but_its_repeat_does_not() {
+    let mut grid = Grid::new();
+    grid.set(&admin(), every("@daily"));
+    let settings = Some(v1::QuotaSettings { max_submits: Some(1), ..Default::default() });
+    let quota = v1::SetQuotaRequest { queue: "default".to_owned(), settings, ..Default::default() };
+    grid.call(&admin(), Request::SetQuota(quota)).unwrap();
+    let run = |id: &str| Request::RunSchedule(v1::RunScheduleRequest { name: "nightly".into(), request_id: id.into() });
+    grid.call(&admin(), run("a")).unwrap();
+    grid.call(&admin(), run("a")).unwrap();
+    assert_eq!(grid.call(&admin(), run("b")).unwrap_err().reason, "TOO_OFTEN");
+    grid.pass_seconds(1);
+    grid.call(&admin(), run("b")).unwrap();
+    assert_eq!(grid.jobs(), 2);
+}

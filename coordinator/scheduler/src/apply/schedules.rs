@@ -1,6 +1,7 @@
 //! The commands with which people set, pause, resume, backfill and delete schedules.
 
 mod fire;
+mod refusals;
 
 use proto::{
     internal::{

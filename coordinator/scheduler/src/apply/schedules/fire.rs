@@ -37,7 +37,7 @@ impl State {
             (false, RunTrigger::Backfill | RunTrigger::Unspecified) => false,
         };
         if is_next {
-            return Ok(());
+            return self.passing_refusal(schedule, fire).map_or(Ok(()), Err);
         }
         Err(Rejection::conflict("STALE_SLOT", format!("slot {} of schedule `{name}` is not due", slot.text)))
     }
@@ -79,11 +79,8 @@ impl Step<'_> {
         let id = outcome.id;
         let schedule = self.state.schedule_by_id(id).expect("it was looked up");
         let admission = if fire.waited { Admission::Start } else { self.state.admission(schedule) };
-        // A refused slot replaces nothing. A slot that waits is checked again when it starts.
-        let refusal = fire.refusal.clone().or_else(|| {
-            let refused = self.state.admit_jobs(&schedule.owner, &fire.jobs).err();
-            refused.filter(|_| admission == Admission::Start).map(Refusal::from)
-        });
+        // A refused slot replaces nothing.
+        let refusal = fire.refusal.clone().or_else(|| self.state.admit_run(schedule, fire).err().map(Refusal::from));
         let (reason, code, detail) = match (refusal, admission) {
             (Some(refusal), _) => (SlotReason::Refused, refusal.reason, refusal.message),
             (None, Admission::Skip(why)) => (SlotReason::Overlap, "OVERLAP".to_owned(), why),
@@ -122,7 +119,7 @@ impl Step<'_> {
     }
 
     /// Cancels the unfinished runs, except those of a backfill.
-    fn cancel_runs(&mut self, id: u64) {
+    pub(super) fn cancel_runs(&mut self, id: u64) {
         let schedule = self.state.schedule_by_id(id).expect("it was looked up");
         let reason = format!("a later run of schedule `{}` replaced it", schedule.name);
         let replaced = schedule.active.iter().filter(|run| run.trigger() != RunTrigger::Backfill);
