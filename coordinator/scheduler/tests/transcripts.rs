@@ -168,6 +168,27 @@ fn requeues_are_bounded() {
 }
 
 #[test]
+fn restarts_of_agents_count_as_requeues_of_a_multi_node_job() {
+    for (rules, asked, attempts) in [(8, "", 11), (9, "", 1_011), (9, " at-most-once", 1)] {
+        let mut world = World::new(true);
+        (2..=rules).for_each(|to| drop(world.obey(0, &format!("raise to={to}"))));
+        for line in ["join worker=w1", "join worker=w2", &format!("submit nodes=2{asked}")] {
+            world.obey(0, line);
+        }
+        let last = (1..2_000).find(|attempt| {
+            let mut ends = [
+                format!("end session=1 task=1/0#{attempt} exit=255"),
+                format!("end session=2 task=1/1#{attempt} cause=worker_lost agent-restarted"),
+            ];
+            ends.rotate_left(attempt % 2);
+            world.obey(0, "plan");
+            ends.iter().any(|end| world.obey(0, end).contains("failed"))
+        });
+        assert_eq!(last, Some(attempts), "{rules}{asked}");
+    }
+}
+
+#[test]
 fn the_image_of_a_lease_survives_snapshots_and_the_loss_of_its_worker() {
     let (mut world, digest) = (World::new(true), format!("sha256:{}", "ab".repeat(32)));
     for command in ["join worker=w1", "submit tasks=1", "plan", "start session=1 task=1/0#1 image"] {

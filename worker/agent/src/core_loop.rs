@@ -423,6 +423,11 @@ impl Agent {
                 let key = Some(keeper::key(key));
                 self.tell_keeper(from_agent::Message::Withdraw(protocol::Withdraw { key }));
             }
+            Effect::LimitGrace { key, max_grace_ms } => {
+                let key = Some(keeper::key(key));
+                self.tell_keeper(from_agent::Message::LimitGrace(protocol::LimitGrace { key, max_grace_ms }));
+            }
+            Effect::SetTimeLimit { key, .. } if self.records.get(&key).is_some_and(|record| record.memo.is_idle) => {}
             Effect::SetTimeLimit { key, time_limit_ms } => {
                 let key = Some(keeper::key(key));
                 self.tell_keeper(from_agent::Message::SetTimeLimit(protocol::SetTimeLimit { key, time_limit_ms }));

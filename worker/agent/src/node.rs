@@ -64,6 +64,11 @@ pub struct Node<'a> {
 }
 
 impl Node<'_> {
+    /// Whether the node only runs what other nodes start on it, and ends when node 0 has ended.
+    pub fn is_idle(&self) -> bool {
+        self.rank > 0 && self.spec.launch() == v1::Launch::First
+    }
+
     /// Writes the node's files, and adds them and its variables to the launch. `room` must be given only if the task will
     /// see its directory at the [fixed path](crate::isolation::fixed_path).
     pub fn set_up(&self, programs: &Programs, launch: &mut Launch, room: Option<&mut Room>) -> io::Result<()> {
@@ -76,7 +81,7 @@ impl Node<'_> {
         let is_alias = room.as_ref().is_some_and(|room| room.alias.is_some());
         let bin = programs.install(&folder, room.and_then(|room| room.sandbox.as_mut()))?;
         launch.add(environment::variables(self, launch, &folder, &bin, is_alias));
-        if self.rank > 0 && self.spec.launch() == v1::Launch::First {
+        if self.is_idle() {
             // Opening the pipe blocks for ever, which keeps the sandbox open and needs nothing of an image but its shell.
             let idle = folder.join(IDLE);
             mknodat(CWD, &idle, FileType::Fifo, Mode::empty(), 0)?;

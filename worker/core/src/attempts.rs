@@ -1,9 +1,9 @@
 //! Attempts, from their grant to the acknowledgement of their end.
 
 mod ahead;
+mod bounds;
 mod checkpoints;
 mod ends;
-mod evictions;
 mod limits;
 mod nodes;
 mod stops;
@@ -19,7 +19,7 @@ use std::{
 
 use proto::v1::{Cause, Ended, Grant, Instructions, ReportItem, Resources, StartNode, Started, report_item::Item};
 
-use evictions::Bound;
+use bounds::Bound;
 use limits::Limit;
 
 use crate::{
@@ -65,7 +65,7 @@ struct Attempt {
     limit: Limit,
     /// The reason why the attempt was told to stop; reported as the cause of its end.
     kill: Option<Cause>,
-    /// The time that an evicted attempt has left.
+    /// The time that a stopping attempt has left.
     bound: Option<Bound>,
     /// Whether the attempt is a node of a multi-node job.
     is_node: bool,
@@ -91,7 +91,7 @@ pub(crate) struct Attempts {
     tiny_job: Option<u64>,
     /// Ends that are held back until the proof of their long logs is computed.
     unproven: BTreeMap<Key, Ended>,
-    /// The times at which the bounds of evicted attempts are checked.
+    /// The times at which the bounds of stopping attempts are checked.
     bounds: BTreeSet<(u64, Key)>,
 }
 

@@ -73,6 +73,13 @@ pub enum Effect {
         /// The time limit; 0: none.
         time_limit_ms: u64,
     },
+    /// Tell the keeper to shorten the grace period of a process that was told to stop.
+    LimitGrace {
+        /// The attempt.
+        key: Key,
+        /// The most time from now until SIGKILL.
+        max_grace_ms: u64,
+    },
     /// Have the keeper stop the process; answered by `Exited`.
     Stop {
         /// The attempt.

@@ -253,6 +253,15 @@ impl<T> Table<T> {
         }
     }
 
+    /// Leaves a process at most this much of its grace period, whatever has begun that period.
+    pub fn limit_grace(&mut self, key: Key, max_grace_ms: u64, now: Now) {
+        let Some(process) = self.processes.get_mut(&key) else { return };
+        process.order.grace_ms = process.order.grace_ms.min(max_grace_ms);
+        if let (Some(Signal::Ask), Some(due)) = (process.signal, process.timer) {
+            self.set_timer(key, Some(due.min(now.boot_ms.saturating_add(max_grace_ms))));
+        }
+    }
+
     /// Drops acknowledged ends.
     pub fn forget(&mut self, keys: impl IntoIterator<Item = Key>) {
         for key in keys {

@@ -68,6 +68,19 @@ fn a_time_limit_asks_and_kills_after_the_grace() {
 }
 
 #[test]
+fn a_grace_period_is_shortened_and_never_lengthened() {
+    let mut table = running();
+    table.on_time(at(20_000));
+    // The last order is the repeat of a restarted agent.
+    for (now_ms, max_grace_ms, due_ms) in [(21_000, 4_500, 25_000), (21_000, 2_000, 23_000), (22_000, 2_000, 23_000)] {
+        table.limit_grace(KEY, max_grace_ms, at(now_ms));
+        assert_eq!(table.next_due_ms(), Some(due_ms));
+    }
+    table.on_time(at(23_000));
+    check(&mut table, &["Ask first", "Kill"]);
+}
+
+#[test]
 fn what_had_ended_before_its_signal_has_ended_by_itself() {
     let mut table = running();
     table.end(KEY, End::Stopped, Signal::Kill, at(1));

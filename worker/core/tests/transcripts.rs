@@ -248,6 +248,7 @@ impl Player {
             }
             Effect::SpawnNow { key, session } => format!("keeper: spawn {key} for session {session} now"),
             Effect::Withdraw { key } => format!("keeper: withdraw {key}"),
+            Effect::LimitGrace { key, max_grace_ms } => format!("keeper: kill {key} in {max_grace_ms}ms"),
             Effect::SetTimeLimit { key, time_limit_ms: 0 } => format!("keeper: {key} without limit"),
             Effect::SetTimeLimit { key, time_limit_ms } => format!("keeper: {key} within {time_limit_ms}ms"),
             Effect::Stop { key, immediately } => {
@@ -311,6 +312,9 @@ fn say_message(message: WorkerMessage) -> String {
                         write!(said, " ended {key} {:?} {}", ended.cause(), ended.exit_code).unwrap();
                         if ended.signal != 0 {
                             write!(said, " signal {}", ended.signal).unwrap();
+                        }
+                        if ended.agent_restarted {
+                            write!(said, " by a restart").unwrap();
                         }
                         if ended.manifest.is_some() {
                             write!(said, " with outputs").unwrap();

@@ -47,6 +47,7 @@ mod streams;
 mod table;
 mod task_tag;
 mod upgrade;
+mod usage;
 mod words;
 
 /// The messages between agent and keeper.

@@ -6,6 +6,7 @@ use std::{collections::HashMap, fs, thread, time::Duration};
 
 use crate::{
     clock::now,
+    process,
     process_tree::{self, Stat},
     shared::Shared,
     table::{Watch, Watched},
@@ -36,11 +37,7 @@ pub(crate) fn run(shared: &Shared) -> ! {
         }
         let members = if watched.is_empty() { Vec::new() } else { members(&watched) };
         for (Watched { main, key, limit_mib, .. }, members) in watched.into_iter().zip(members) {
-            let limit_kib = limit_mib.saturating_mul(1024);
-            // Resident pages are cheap to read but count shared ones several times; so look again at what is above.
-            let resident_kib: u64 = members.iter().map(|(_, resident_kib)| resident_kib).sum();
-            let proportional_kib = |(pid, resident_kib): &(i32, u64)| proportional_kib(*pid).unwrap_or(*resident_kib);
-            if resident_kib > limit_kib && members.iter().map(proportional_kib).sum::<u64>() > limit_kib {
+            if exceeds(&members, limit_mib.saturating_mul(1024)) {
                 shared.lock().out_of_memory(main, key, now());
             }
         }
@@ -48,8 +45,33 @@ pub(crate) fn run(shared: &Shared) -> ! {
     }
 }
 
-/// The processes of each of these tasks, with their resident memory in KiB.
-fn members(watched: &[Watched]) -> Vec<Vec<(i32, u64)>> {
+/// Whether these processes together use more memory than the limit.
+fn exceeds(members: &[(i32, Stat)], limit_kib: u64) -> bool {
+    // Resident pages are cheap to read, but count shared ones several times.
+    let mut sizes: Vec<u64> = members.iter().map(|(_, stat)| stat.resident_kib()).collect();
+    // A process that exits between two readings passes its share on to those that are read after it. The second round
+    // finds it gone, so each process's smallest reading counts no page twice.
+    for _ in 0..2 {
+        if sizes.iter().sum::<u64>() <= limit_kib {
+            return false;
+        }
+        for (size_kib, (pid, stat)) in sizes.iter_mut().zip(members) {
+            *size_kib = share_kib(*pid, stat.parent).min(*size_kib);
+        }
+    }
+    sizes.iter().sum::<u64>() > limit_kib
+}
+
+/// A process's present share of its task's memory; 0 if it has ended.
+fn share_kib(pid: i32, parent: i32) -> u64 {
+    if process::share_address_space(pid, parent) {
+        return 0;
+    }
+    proportional_kib(pid).or_else(|| Stat::of(pid).map(|stat| stat.resident_kib())).unwrap_or(0)
+}
+
+/// The processes of each of these tasks.
+fn members(watched: &[Watched]) -> Vec<Vec<(i32, Stat)>> {
     let (all, keeper) = (process_tree::all(), std::process::id() as i32);
     let mut members = vec![Vec::new(); watched.len()];
     let mut owners: HashMap<i32, Option<usize>> =
@@ -66,7 +88,7 @@ fn members(watched: &[Watched]) -> Vec<Vec<(i32, u64)>> {
         };
         let marked = || Mark::of(top).and_then(|mark| watched.iter().position(|task| task.mark == Some(mark)));
         if let Some(number) = *owners.entry(top).or_insert_with(marked) {
-            members[number].push((*pid, stat.resident_kib()));
+            members[number].push((*pid, *stat));
         }
     }
     members

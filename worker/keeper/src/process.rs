@@ -2,6 +2,8 @@
 
 use std::{io, mem, ptr, time::Duration};
 
+use crate::usage::Usage;
+
 /// The exit status and resource usage of a reaped process.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reaped {
@@ -10,6 +12,18 @@ pub(crate) struct Reaped {
     pub signal: i32,
     pub cpu_ms: u64,
     pub max_memory_kib: u64,
+}
+
+impl Reaped {
+    pub fn usage(self) -> Usage {
+        Usage { cpu_us: self.cpu_ms.saturating_mul(1_000), max_memory_kib: self.max_memory_kib }
+    }
+
+    /// Adds the usage of other processes of the same task.
+    pub fn include(&mut self, others: Usage) {
+        let all = self.usage() + others;
+        (self.cpu_ms, self.max_memory_kib) = (all.cpu_ms(), all.max_memory_kib);
+    }
 }
 
 /// The id of a child that has ended, without reaping it: until [`reap`] the id is not reused. None: all live, or there
@@ -77,13 +91,13 @@ pub(crate) fn reap(pid: i32) -> io::Result<Reaped> {
     if reaped != pid {
         return Err(io::Error::last_os_error());
     }
-    let micros = |time: libc::timeval| time.tv_sec as u64 * 1_000_000 + time.tv_usec as u64;
+    let usage = Usage::of(&usage);
     let signalled = libc::WIFSIGNALED(status);
     Ok(Reaped {
         exit_code: if signalled { 0 } else { libc::WEXITSTATUS(status) },
         signal: if signalled { libc::WTERMSIG(status) } else { 0 },
-        cpu_ms: (micros(usage.ru_utime) + micros(usage.ru_stime)).div_ceil(1_000),
-        max_memory_kib: usage.ru_maxrss as u64,
+        cpu_ms: usage.cpu_ms(),
+        max_memory_kib: usage.max_memory_kib,
     })
 }
 
@@ -103,6 +117,14 @@ pub(crate) fn signal(pid: i32, signal: i32) {
     debug_assert!(pid > 1);
     // SAFETY: plain numbers.
     unsafe { libc::kill(pid, signal) };
+}
+
+/// Whether two processes have one address space, as between `vfork` and `exec`; false if the kernel doesn't tell.
+#[allow(unsafe_code)]
+pub(crate) fn share_address_space(one: i32, other: i32) -> bool {
+    const KCMP_VM: i32 = 1;
+    // SAFETY: plain numbers.
+    unsafe { libc::syscall(libc::SYS_kcmp, one, other, KCMP_VM, 0, 0) == 0 }
 }
 
 /// Makes this process a subreaper: orphaned descendants become its children.

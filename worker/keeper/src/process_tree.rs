@@ -155,6 +155,10 @@ pub(crate) struct Stat {
 }
 
 impl Stat {
+    pub fn of(pid: i32) -> Option<Stat> {
+        parse(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
+    }
+
     pub fn resident_kib(&self) -> u64 {
         self.resident_pages * (rustix::param::page_size() as u64 / 1024)
     }
@@ -165,7 +169,7 @@ pub(crate) fn all() -> HashMap<i32, Stat> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let stat = |entry: fs::DirEntry| {
         let pid = entry.file_name().to_str()?.parse().ok()?;
-        Some((pid, parse(&fs::read_to_string(entry.path().join("stat")).ok()?)?))
+        Some((pid, Stat::of(pid)?))
     };
     entries.filter_map(stat).collect()
 }

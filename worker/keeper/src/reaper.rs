@@ -128,13 +128,14 @@ impl<'a> Reaper<'a> {
         }
     }
 
-    /// Reaps an orphan, and adds its resource usage to its task if that task's end is pending.
+    /// Reaps an orphan, and adds its resource usage to its task.
     fn take_orphan(&mut self, pid: i32) {
         let mark = self.known.remove(&pid).map_or_else(|| Mark::of(pid), |orphan| orphan.mark);
         let Ok(used) = process::reap(pid) else { return };
-        if let Some((task, _)) = self.leaving.iter_mut().find(|(task, _)| mark.is_some() && task.mark() == mark) {
-            task.used.cpu_ms += used.cpu_ms;
-            task.used.max_memory_kib = task.used.max_memory_kib.max(used.max_memory_kib);
+        let Some(mark) = mark else { return };
+        match self.leaving.iter_mut().find(|(task, _)| task.mark() == Some(mark)) {
+            Some((task, _)) => task.used.include(used.usage()),
+            None => self.shared.lock().count_orphan(mark, used.usage()),
         }
     }
 
@@ -188,8 +189,8 @@ impl<'a> Reaper<'a> {
         if left.is_empty() || self.shared.lock().has_grace(&task.key) {
             return left.is_empty();
         }
-        // The keeper doesn't reap these, so their cpu time is read while they live.
-        let cpu_ms = if until_ms.is_none() { process_tree::cpu_ms(left.clone()) } else { 0 };
+        // Unless the init counts these, their cpu time is read while they live.
+        let cpu_ms = if until_ms.is_none() && !cell.counts_orphans() { process_tree::cpu_ms(left.clone()) } else { 0 };
         match cell.tenant() {
             Tenant::Task => cell.kill(),
             Tenant::Server => left.into_iter().for_each(process_tree::kill),

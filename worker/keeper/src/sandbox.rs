@@ -10,6 +10,7 @@ mod init;
 mod landlock;
 mod mounts;
 mod seccomp;
+mod tally;
 mod traces;
 
 use std::{

@@ -25,6 +25,7 @@ use crate::{
     spawn::{Spawned, Stack},
     streams::Written,
     table::{ProcessTable, RunningProcess, SpawnRequest, SpawnResult},
+    usage::Usage,
 };
 
 /// Works for as long as the keeper lives: the processes made here die with this very thread.
@@ -111,8 +112,18 @@ fn prepare(shared: &Shared, mut spawn: Spawn) -> Result<(Prepared, RunningProces
     match quarters {
         Ok(quarters) => {
             let (disk, memory_mib) = (spawn.disk.take().map(Arc::new), spawn.memory_mib);
-            let made =
-                RunningProcess { quarters, disk, verdict: None, input, written, mark, memory_mib, spawn, visits: None };
+            let made = RunningProcess {
+                quarters,
+                disk,
+                verdict: None,
+                input,
+                written,
+                mark,
+                memory_mib,
+                spawn,
+                visits: None,
+                reaped: Usage::default(),
+            };
             Ok((prepared, made, forked))
         }
         Err(error) => {

@@ -12,7 +12,7 @@ mod handover;
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
     io,
-    sync::Arc,
+    sync::{Arc, Mutex},
 };
 
 use bytes::Bytes;
@@ -28,14 +28,15 @@ use crate::{
     input::Input,
     process, process_tree,
     protocol::{
-        Disk, Expired, FromKeeper, Process, SetSession, SetTimeLimit, Spawn, Started, Stop, Upgrade, Welcome, Withdraw,
-        from_agent::Message as FromAgent, from_keeper::Message as ToAgent,
+        Disk, Expired, FromKeeper, LimitGrace, Process, SetSession, SetTimeLimit, Spawn, Started, Stop, Upgrade,
+        Welcome, Withdraw, from_agent::Message as FromAgent, from_keeper::Message as ToAgent,
     },
     servers::{Born, Servers},
     spawn::Spawned,
     streams::Written,
     task_tag::Mark,
     upgrade::{HANDOVER_VERSION, own_program},
+    usage::Usage,
     words::exited,
 };
 
@@ -87,8 +88,18 @@ pub(crate) struct RunningProcess {
     pub memory_mib: u64,
     /// The task's order, from which guests get their room and environment.
     pub spawn: Spawn,
-    /// A token shared with each [`guests::Visit`]; none if there never was one.
-    pub visits: Option<Arc<()>>,
+    /// The usage of commands from other nodes, shared with each [`guests::Visit`]; none if there never was a visit.
+    pub visits: Option<Arc<Mutex<Usage>>>,
+    /// The usage of the orphans that the keeper has reaped, and all that was counted before an upgrade.
+    pub reaped: Usage,
+}
+
+impl RunningProcess {
+    /// The usage of the processes that the keeper has reaped beside the main one.
+    fn usage_of_others(&self) -> Usage {
+        let guests = self.visits.as_ref().map(|usage| *usage.lock().expect("a panic ends the process"));
+        self.reaped + guests.unwrap_or_default()
+    }
 }
 
 /// The limits that threads of the keeper look after.
@@ -205,6 +216,9 @@ impl ProcessTable {
                 let signal = if immediately { Signal::Kill } else { Signal::Ask };
                 self.core.end(key.into(), End::Stopped, signal, now);
             }
+            FromAgent::LimitGrace(LimitGrace { key: Some(key), max_grace_ms }) => {
+                self.core.limit_grace(key.into(), max_grace_ms, now);
+            }
             FromAgent::Forget(forget) => self.core.forget(forget.keys.into_iter().map(Key::from)),
             FromAgent::SetTimeLimit(SetTimeLimit { key: Some(key), time_limit_ms }) => {
                 self.core.set_time_limit(key.into(), time_limit_ms);
@@ -214,7 +228,7 @@ impl ProcessTable {
             FromAgent::Upgrade(order) => self.upgrade = Some((order, now.boot_ms)),
             FromAgent::Shutdown(_) => self.core.end_all(now),
             // A message without a key is ignored.
-            FromAgent::Withdraw(_) | FromAgent::Stop(_) | FromAgent::SetTimeLimit(_) => {}
+            FromAgent::Withdraw(_) | FromAgent::Stop(_) | FromAgent::LimitGrace(_) | FromAgent::SetTimeLimit(_) => {}
         }
         self.settle();
     }

@@ -230,6 +230,16 @@ fn a_process_that_takes_more_memory_than_it_asked_for_is_out_of_memory() {
 }
 
 #[test]
+fn processes_that_share_memory_and_come_and_go_are_not_out_of_memory() {
+    let mut keeper = Keeper::start();
+    let script =
+        "x=$(head -c 33554432 /dev/zero | tr '\\0' x); while :; do for i in 1 2 3 4 5 6 7 8 9; do : & done; wait; done";
+    let spawn =
+        Spawn { memory_mib: 128, time_limit_ms: 3_000, grace_ms: 60_000, ..spawn(&keeper, 1, &["sh", "-c", script]) };
+    check_spawn(&mut keeper, spawn, End::TimeLimit, libc::SIGTERM);
+}
+
+#[test]
 fn the_deadline_kills_all_even_when_no_agent_is_there() {
     let mut keeper = Keeper::start();
     let pid = keeper.spawn_sleeping(1);

@@ -580,6 +580,9 @@ pub(crate) fn report_decided(
 fn check_proofs(report: &mut v1::Report, rules: u32) {
     for item in &mut report.items {
         item.item.take_if(|item| matches!(item, report_item::Item::Ready(_)) && rules < Feature::Gangs.since());
+        if let Some(report_item::Item::Ended(ended)) = &mut item.item {
+            ended.agent_restarted &= rules >= Feature::TighterStops.since();
+        }
         if let Some(report_item::Item::Ended(ended)) = &mut item.item
             && (rules < Feature::LogProofs.since() || ended.log_proof.len() != scheduler::limits::LOG_PROOF_BYTES)
         {

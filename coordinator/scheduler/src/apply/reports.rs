@@ -207,7 +207,7 @@ impl Step<'_> {
         }
         let manifest = ended.manifest.as_ref().filter(|manifest| !is_empty(manifest));
         let good = fact.cause == Cause::ExitCode && fact.exit_code == 0;
-        let killed = lease.kill.map(|kill| kill.cause);
+        let killed = self.state.stop_cause(key, ended, lease.kill.map(|kill| kill.cause));
         let requeues =
             self.state.jobs.get(key.job_id).is_some_and(|job| job.terms.requeues(fact.cause, fact.exit_code));
         // A node's failure says nothing about its worker, since any other node may have caused it.

@@ -165,6 +165,7 @@ impl World {
                     max_memory_kib: 2048,
                     stdout_bytes: 3,
                     log_bundle: 1,
+                    agent_restarted: line.flag("agent-restarted"),
                     manifest: line.get("outputs").map(manifest),
                     ..Ended::default()
                 })

@@ -1,5 +1,7 @@
 //! Multi-node jobs on three sandboxed workers. MPI and PyTorch are in `tests/soak/nodes.rs`.
 
+use std::time::UNIX_EPOCH;
+
 use e2e::{CommandLine, Grid, Options, Test, text, until};
 
 use crate::{EXPIRY, SOON};
@@ -9,6 +11,8 @@ fn nodes_reach_each_other_and_restart_together_from_their_checkpoint() {
     let Some(grid) = Grid::start_sandboxed(Options { workers: 3, cpus: 1, ..Options::default() }) else { return };
     check_launch_agent(&grid);
     check_losses(&grid);
+    check_rolling_restarts(&grid);
+    check_idle_node(&grid);
 }
 
 fn log(grid: &Test, id: u64, rank: u32) -> String {
@@ -57,4 +61,34 @@ fn check_losses(grid: &Test) {
     }
     grid.millgrid(["logs", &format!("{id}.2")]).ok().complains(&["only that of node 0 is saved"]);
     until("the checkpoint is deleted", SOON, || grid.stored("checkpoints", "1.0").is_empty());
+}
+
+/// Agents restart more often than a job may lose a worker.
+fn check_rolling_restarts(grid: &Test) {
+    let script = "[ {attempt} = 12 ] || exec millgrid-rsh node-1 'echo {attempt}; sleep 600'";
+    let id = grid.submit_shell(&["--nodes", "2", "--launch", "first", "--retries", "0"], script);
+    for attempt in 1..12 {
+        until("node 0 has entered node 1", EXPIRY, || log(grid, id, 0) == format!("{attempt}\n"));
+        // A restart on the calling node, which comes first, ends nothing.
+        for node in &grid.tasks(id)[usize::from(attempt > 1)..] {
+            grid.dev("kill", &[text(node, "worker"), "--agent-only"]).ok();
+            grid.dev("restart", &[text(node, "worker")]).ok();
+        }
+    }
+    grid.succeeds(id, EXPIRY);
+}
+
+/// Node 0 succeeds in time, but the grid hears of it only after the time limit.
+fn check_idle_node(grid: &Test) {
+    let script = "millgrid-rsh node-1 'echo one > part'; touch part; echo $MILLGRID_DEADLINE
+        until [ $(date +%s) -ge $((MILLGRID_DEADLINE - 2)) ]; do sleep 0.1; done";
+    let options = ["--nodes", "2", "--launch", "first", "--time", "6s", "--out", "part=s3://dev/idle/{index}/"];
+    let id = grid.submit_shell(&options, script);
+    until("node 1 has its output", SOON, || log(grid, id, 0).ends_with('\n'));
+    let (deadline, node) = (log(grid, id, 0).trim().parse::<u64>().unwrap(), grid.tasks(id).swap_remove(0));
+    grid.dev("kill", &[text(&node, "worker"), "--agent-only"]).ok();
+    until("the time limit has passed", SOON, || UNIX_EPOCH.elapsed().unwrap().as_secs() > deadline + 1);
+    grid.dev("restart", &[text(&node, "worker")]).ok();
+    grid.succeeds(id, SOON);
+    assert_eq!(grid.get("idle/1/part").unwrap(), "one\n");
 }

@@ -162,6 +162,9 @@ impl World {
             Wanted::SetTimeLimit { key, time_limit_ms } => {
                 self.tell_keeper(worker, |keeper, _| keeper.set_time_limit(key, time_limit_ms));
             }
+Wanted::LimitGrace { key, max_grace_ms } => {
+self.tell_keeper(worker, |keeper, now| keeper.limit_grace(key, max_grace_ms, now));
+}
             Wanted::Stop { key, immediately } => {
                 let signal = if immediately { Signal::Kill } else { Signal::Ask };
                 self.tell_keeper(worker, |keeper, now| keeper.end(key, End::Stopped, signal, now));

@@ -171,6 +171,9 @@ pub struct Memo {
     /// The number of nodes of the attempt's job; 0: it is not a multi-node job.
     #[prost(uint32, tag = "600")]
     pub nodes: u32,
+    /// Whether the attempt is an [idle node](crate::node::Node::is_idle), which has no time limit of its own.
+    #[prost(bool, tag = "601")]
+    pub is_idle: bool,
 }
 
 impl Memo {

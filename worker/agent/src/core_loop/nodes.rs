@@ -28,6 +28,7 @@ impl Agent {
         };
         let programs = self.programs.as_ref().ok_or_else(|| io::Error::other("its label `multi_node` is `off`"))?;
         let node = Node { spec, rank: task.key.ordinal, start, place: &place, directory: &record.directory };
+        record.memo.is_idle = node.is_idle();
         node.set_up(programs, launch, room.filter(|_| self.keeper_knows_mounts))
     }
 

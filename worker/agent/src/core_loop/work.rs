@@ -221,7 +221,7 @@ impl Agent {
             directory: launch.directory,
             stdout_path: path(STDOUT),
             stderr_path: path(STDERR),
-            time_limit_ms,
+            time_limit_ms: if record.memo.is_idle { 0 } else { time_limit_ms },
             grace_ms: launch.grace_ms,
             memory_mib: launch.resources.memory_mib,
             cpu_milli: launch.resources.cpu_milli,

@@ -51,12 +51,12 @@ impl Core {
         self.report_exit(key, exit, kill);
     }
 
-    /// Gives up the last save of an attempt, because its machine is reclaimed or its eviction allows no more time.
+    /// Gives up the last save of an attempt, because its machine is reclaimed or its stop allows no more time.
     pub(super) fn break_off_saving(&mut self, key: Key, cause: Cause) {
         self.effects.push(Effect::BreakOff { key });
         let limit = match cause {
             Cause::SpotReclaimed => "before the Spot interruption",
-            _ => "within the queue's `--max-grace`",
+            _ => "within the time that its stop allowed",
         };
         let detail = format!("the last checkpoint was not saved {limit}");
         self.checkpoint_saved(key, Err(Failure { cause, detail, retryable: true }));

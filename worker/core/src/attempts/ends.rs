@@ -279,6 +279,7 @@ fn ended(exit: Exit, kill: Option<Cause>) -> Ended {
         answer: exit.answer,
         log_proof: exit.log_proof,
         input_read: exit.input_read,
+        agent_restarted: kill == Some(Cause::WorkerLost),
     }
 }
 

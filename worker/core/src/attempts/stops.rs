@@ -83,6 +83,7 @@ impl Core {
         let Some(Attempt { kill: Some(cause), bound, .. }) = self.attempts.all.get(&key) else { return };
         let immediately = *cause == Cause::ExitCode || bound.is_some_and(|bound| bound.is_over(self.now_ms));
         self.effects.push(Effect::Stop { key, immediately });
+        self.limit_grace(key);
     }
 
     /// Asks running attempts to stop for a Spot reclaim. Attempts already stopping keep their cause and grace period.

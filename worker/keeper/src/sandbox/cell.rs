@@ -22,6 +22,7 @@ use crate::{
     protocol::{self, Network},
     spawn::Stack,
     task_tag::Mark,
+    usage::Usage,
 };
 
 /// Bytes of the thread's stack.
@@ -126,7 +127,17 @@ impl Sandbox {
 
     /// Kills all processes in the cell at once, however fast they fork. The cell is of no further use.
     pub fn kill(&self) {
-        self.init.kill();
+        self.init.kill_others();
+    }
+
+    /// Whether [`Sandbox::take_usage`] covers the orphans. The init can't tell the tasks of a fork server apart.
+    pub fn counts_orphans(&self) -> bool {
+        self.tenant == Tenant::Task && self.init.has_tally()
+    }
+
+    /// The usage of the orphans of the task that has ended here.
+    pub fn take_usage(&self) -> Usage {
+        if self.counts_orphans() { self.init.take_usage() } else { Usage::default() }
     }
 
     /// Whether the cell's init has ended, and with it every other process.

@@ -1,10 +1,12 @@
-//! Pid 1 of a sandbox: it mounts `/proc`, adopts orphans and sleeps. When it dies, the kernel kills all other processes there.
+//! Pid 1 of a sandbox: it mounts `/proc`, and reaps orphans. When it dies, the kernel kills all other processes there.
 #![allow(unsafe_code)]
 
 use std::{
     fs::File,
     io::{self, Read},
-    os::fd::{AsFd, AsRawFd, OwnedFd, RawFd},
+    mem,
+    os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd},
+    ptr,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
@@ -13,14 +15,17 @@ use std::{
 
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
-    fs::{Mode, OFlags, openat},
+    fs::{MemfdFlags, Mode, OFlags, memfd_create, openat},
     io::retry_on_intr,
     pipe::{PipeFlags, pipe_with},
     process::{Pid, PidfdFlags, Signal, WaitId, WaitIdOptions, pidfd_open, pidfd_send_signal, waitid},
 };
 
-use super::checked;
-use crate::process_tree::Orphans;
+use super::{checked, tally};
+use crate::{process_tree::Orphans, usage::Usage};
+
+/// The init's descriptor of its [`tally`].
+const TALLY_FD: RawFd = 1;
 
 /// The process; killed when this is dropped, or when the thread that started it ends.
 #[derive(Debug)]
@@ -28,6 +33,8 @@ pub(super) struct Init {
     pub pid: i32,
     pub pidfd: Arc<OwnedFd>,
     children: Mutex<Orphans>,
+    /// The [`tally`]; an init of an older release has none.
+    tally: Option<OwnedFd>,
     killed: AtomicBool,
 }
 
@@ -39,8 +46,11 @@ impl Init {
     pub fn start() -> io::Result<Init> {
         let machines_proc = File::open("/proc")?;
         let (reader, writer) = pipe_with(PipeFlags::CLOEXEC)?;
+        let tally = memfd_create(c"tally", MemfdFlags::CLOEXEC)?;
         // SAFETY: the new process makes only system calls, and never returns.
-        let Some(pid) = Pid::from_raw(checked(unsafe { libc::fork() })?) else { live(writer.as_raw_fd()) };
+        let Some(pid) = Pid::from_raw(checked(unsafe { libc::fork() })?) else {
+            live(writer.as_raw_fd(), tally.as_raw_fd())
+        };
         drop(writer);
         let pidfd = Arc::new(pidfd_open(pid, PidfdFlags::empty())?);
         let path = format!("{0}/task/{0}/children", pid.as_raw_nonzero());
@@ -49,6 +59,7 @@ impl Init {
             pid: pid.as_raw_nonzero().get(),
             pidfd,
             children: Mutex::new(Orphans::listed_in(children.into())),
+            tally: Some(tally),
             killed: false.into(),
         };
         let mut errno = [0];
@@ -62,10 +73,12 @@ impl Init {
     /// An init from before an upgrade. It can't be reaped before the tasks in its namespace are.
     pub fn restore(pid: i32, pidfd: OwnedFd) -> io::Result<Init> {
         let children = File::open(format!("/proc/{pid}/task/{pid}/children"))?;
+        let tally = File::options().read(true).write(true).open(format!("/proc/{pid}/fd/{TALLY_FD}"));
         Ok(Init {
             pid,
             pidfd: Arc::new(pidfd),
             children: Mutex::new(Orphans::listed_in(children)),
+            tally: tally.ok().map(OwnedFd::from),
             killed: false.into(),
         })
     }
@@ -75,10 +88,25 @@ impl Init {
         self.children.lock().expect("a panic ends the process").look()
     }
 
-    pub fn kill(&self) {
-        self.killed.store(true, Ordering::SeqCst);
+    fn kill(&self) {
         // The init may be gone already.
         let _ = pidfd_send_signal(&self.pidfd, Signal::KILL);
+    }
+
+    /// Whether the init counts the usage of its children.
+    pub fn has_tally(&self) -> bool {
+        self.tally.is_some()
+    }
+
+    /// The usage of the children that have ended since the last call.
+    pub fn take_usage(&self) -> Usage {
+        self.tally.as_ref().map(tally::take).unwrap_or_default()
+    }
+
+    /// Kills all other processes of the namespace. An init with a tally lives on, to count them.
+    pub fn kill_others(&self) {
+        self.killed.store(true, Ordering::SeqCst);
+        let _ = pidfd_send_signal(&self.pidfd, if self.has_tally() { Signal::TERM } else { Signal::KILL });
     }
 
     pub fn was_killed(&self) -> bool {
@@ -114,16 +142,19 @@ impl End {
 }
 
 /// The whole life of an init. It writes one byte to `report`: 0, or the error number of the mount.
-fn live(report: RawFd) -> ! {
+fn live(report: RawFd, tally: RawFd) -> ! {
     // SAFETY: system calls on null-terminated strings and plain numbers.
     unsafe {
         libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
         libc::prctl(libc::PR_SET_NAME, c"sandbox-init".as_ptr());
-        // The kernel reaps the children of a process that ignores this signal.
-        libc::signal(libc::SIGCHLD, libc::SIG_IGN);
+        let mut awaited: libc::sigset_t = mem::zeroed();
+        libc::sigaddset(&mut awaited, libc::SIGCHLD);
+        libc::sigaddset(&mut awaited, libc::SIGTERM);
+        libc::sigprocmask(libc::SIG_BLOCK, &awaited, ptr::null_mut());
         // Copies of the keeper's descriptors would keep its lock and the pipes of other tasks open.
         libc::dup2(report, 0);
-        libc::syscall(libc::SYS_close_range, 1, libc::c_uint::MAX, 0);
+        libc::dup2(tally, TALLY_FD);
+        libc::syscall(libc::SYS_close_range, TALLY_FD + 1, libc::c_uint::MAX, 0);
         let (proc, flags) = (c"proc".as_ptr(), libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC);
         let errno = match libc::mount(proc, c"/proc".as_ptr(), proc, flags, c"hidepid=2".as_ptr().cast()) {
             0 => [0],
@@ -134,7 +165,29 @@ fn live(report: RawFd) -> ! {
             libc::_exit(1);
         }
         loop {
-            libc::pause();
+            reap_orphans();
+            // For pid 1, the target -1 means all other processes of its namespace, and none can escape by forking.
+            if libc::sigwaitinfo(&awaited, ptr::null_mut()) == libc::SIGTERM && libc::getpid() == 1 {
+                libc::kill(-1, libc::SIGKILL);
+            }
+        }
+    }
+}
+
+/// Counts and reaps the init's children that have ended.
+fn reap_orphans() {
+    let options = libc::WEXITED | libc::WNOWAIT | libc::WNOHANG | libc::__WALL;
+    loop {
+        // SAFETY: both structures are plain data and valid for writing, and the tally is open for the init's whole life.
+        unsafe {
+            let (mut child, mut usage): (libc::siginfo_t, libc::rusage) = mem::zeroed();
+            // Only the raw call reports the usage of a child without reaping it.
+            let result = libc::syscall(libc::SYS_waitid, libc::P_ALL, 0, &raw mut child, options, &raw mut usage);
+            if result != 0 || child.si_pid() == 0 {
+                return;
+            }
+            tally::add(BorrowedFd::borrow_raw(TALLY_FD), Usage::of(&usage));
+            libc::waitpid(child.si_pid(), ptr::null_mut(), libc::__WALL);
         }
     }
 }

@@ -17,6 +17,7 @@ use crate::{
     servers::Word,
     streams::{Lost, Streams},
     task_tag::Mark,
+    usage::Usage,
 };
 
 /// A task whose main process is done, but whose descendants may still live.
@@ -59,13 +60,15 @@ impl Leaving {
 
     /// Closes the task's pipes, and releases its cgroup and sandbox. Not under the table's lock: it writes to the disk.
     pub fn settle(self, streams: &Streams, cells: &Sandboxes) -> Left {
-        let Leaving { key, used, failure, made, has_returned } = self;
+        let Leaving { key, mut used, failure, made, has_returned } = self;
+        used.include(made.usage_of_others());
         let Confinement { cell, slot } = made.quarters;
         if !has_returned && let Some(slot) = &slot {
             slot.kill();
         }
         let account = slot.as_deref().map(Slot::account).unwrap_or_default();
         if let Some(cell) = cell {
+            used.include(cell.take_usage());
             cells.give_back(cell);
         }
         let lost = streams.close(made.written);
@@ -135,6 +138,13 @@ impl ProcessTable {
     /// Whether the main process of the task with this mark lives.
     pub fn is_marked(&self, mark: &Mark) -> bool {
         self.marks.contains(mark)
+    }
+
+    /// Adds the usage of an orphan to the running task that has this mark.
+    pub fn count_orphan(&mut self, mark: Mark, usage: Usage) {
+        if let Some(Main { made, .. }) = self.pids.values_mut().find(|main| main.made.mark == Some(mark)) {
+            made.reaped = made.reaped + usage;
+        }
     }
 
     fn leave(&mut self, pid: i32, used: Reaped) -> Option<Leaving> {

@@ -1,6 +1,10 @@
 //! The processes of [`crate::exec`]. A guest has its task's mark, so whatever it leaves behind counts as the task's.
 
-use std::{io::Write, os::unix::net::UnixStream, sync::Arc};
+use std::{
+    io::Write,
+    os::unix::net::UnixStream,
+    sync::{Arc, Mutex},
+};
 
 use prost::Message;
 use worker_core::{End, Exit, Key, keeper::MAX_DETAIL};
@@ -13,6 +17,7 @@ use crate::{
     protocol::Spawn,
     spawn::Spawned,
     task_tag::Mark,
+    usage::Usage,
     words,
 };
 
@@ -22,7 +27,7 @@ pub(crate) struct Visit {
     pub spawn: Spawn,
     pub quarters: Confinement,
     pub mark: Option<Mark>,
-    _counted: Arc<()>,
+    usage: Arc<Mutex<Usage>>,
 }
 
 /// A guest that has not been reaped.
@@ -38,8 +43,8 @@ impl ProcessTable {
     /// Begins a visit to a task; none unless its process runs.
     pub fn visit(&mut self, key: Key) -> Option<Visit> {
         let made = &mut self.pids.get_mut(&(self.core.number(&key)? as i32))?.made;
-        let _counted = Arc::clone(made.visits.get_or_insert_default());
-        Some(Visit { key, spawn: made.spawn.clone(), quarters: made.quarters.clone(), mark: made.mark, _counted })
+        let usage = Arc::clone(made.visits.get_or_insert_default());
+        Some(Visit { key, spawn: made.spawn.clone(), quarters: made.quarters.clone(), mark: made.mark, usage })
     }
 
     /// Enters a guest's process. Its task may have ended while it was made.
@@ -87,8 +92,13 @@ impl ProcessTable {
     }
 
     /// Tells the agent of a reaped child, if that was a guest.
-    pub(super) fn guest_reaped(&mut self, pid: i32, Reaped { exit_code, signal, .. }: Reaped) {
-        let Some(ExecProcess { visit, failure, control, .. }) = self.guests.remove(&pid) else { return };
+    pub(super) fn guest_reaped(&mut self, pid: i32, reaped: Reaped) {
+        let Some(ExecProcess { visit, failure, is_part, control }) = self.guests.remove(&pid) else { return };
+        if is_part {
+            let mut usage = visit.usage.lock().expect("a panic ends the process");
+            *usage = *usage + reaped.usage();
+        }
+        let Reaped { exit_code, signal, .. } = reaped;
         let (end, detail) = failure.unwrap_or_else(|| match signal {
             0 => (End::ExitCode, String::new()),
             _ if self.core.number(&visit.key).is_none() => (End::Signal, "the task has ended".into()),

@@ -20,6 +20,7 @@ use crate::{
     streams::Held,
     task_tag::Mark,
     upgrade::{Inherited, Passed},
+    usage::Usage,
     words,
 };
 
@@ -67,13 +68,26 @@ impl ProcessTable {
     ) -> Option<SavedTask> {
         // A process that has failed to start is reaped in a moment.
         let main = self.pids.get(&pid).filter(|main| main.failure.is_none())?;
-        let RunningProcess { quarters, disk, verdict, input, written, mark, memory_mib: _, spawn: _, visits: _ } =
-            &main.made;
+        let RunningProcess {
+            quarters,
+            disk,
+            verdict,
+            input,
+            written,
+            mark,
+            memory_mib: _,
+            spawn: _,
+            visits: _,
+            reaped: _,
+        } = &main.made;
         let Confinement { cell, slot } = quarters;
         handover.cells.extend(cell.as_ref().map(|cell| (cell.init_pid(), cell.save(passed))));
         let [stdout, stderr] = written.save(held, passed).map(Some);
+        let Usage { cpu_us, max_memory_kib } = main.made.usage_of_others();
         Some(SavedTask {
             pid,
+            cpu_us,
+            max_memory_kib,
             mark: mark.map(|mark| mark.0),
             verdict: verdict.clone(),
             stdout,
@@ -149,6 +163,7 @@ impl ProcessTable {
             memory_mib: spawn.memory_mib,
             spawn,
             visits: None,
+            reaped: Usage { cpu_us: task.cpu_us, max_memory_kib: task.max_memory_kib },
         };
         self.marks.extend(mark);
         self.reading.extend(made.input.as_ref().map(|_| pid));

@@ -15,6 +15,7 @@ use super::{
     grid::{Keeper, exists, key, stdout, until},
     rooms::start,
     sandboxes::{room, shell, sleepers},
+    upgrades::upgrade,
 };
 
 /// Each test has a user that nobody else on this machine has, counted from this one.
@@ -24,8 +25,12 @@ const USER: u32 = 2_000_999_200;
 pub const ROOM: &str = "id -u; pwd; echo $A; ulimit -n; cat /proc/self/cgroup; grep -E '^(Cap|Seccomp|NoNew)' /proc/self/status; \
                         for kind in mnt pid ipc uts net; do readlink /proc/self/ns/$kind; done; echo end";
 
-fn order(job: u64, script: &'static str) -> Exec {
-    Exec { key: Some(key(job)), argv: ["sh", "-c", script].map(Into::into).into(), ..Exec::default() }
+fn order(job: u64, script: &str) -> Exec {
+    Exec {
+        key: Some(key(job)),
+        argv: ["sh", "-c", script].map(|word| word.to_owned().into()).into(),
+        ..Exec::default()
+    }
 }
 
 /// Waits for a guest that writes little; its end, and its standard output.
@@ -93,4 +98,27 @@ fn a_part_of_the_job_may_leave_daemons_and_gets_signals_and_the_grace_period() {
     keeper.send([Message::Stop(Stop { key: Some(key(1)), immediately: true })]);
     assert_eq!((keeper.exited(key(1)).end(), sleepers(user)), (End::Stopped, 0));
     assert_eq!(finish(last).0.signal, libc::SIGKILL);
+}
+
+#[test]
+fn a_task_is_charged_for_the_parts_of_its_job_and_their_daemons() {
+    // It takes 64 MiB and 200 ms, prints a line, and stays for as many seconds as its argument says.
+    const RANK: &str = "python3 -Sc 'import sys, time\nx = b\"x\" * (64 << 20)\nwhile time.process_time() < 0.2: pass\n\
+                        print(flush=True); time.sleep(int(sys.argv[1]))'";
+    let Some(mut keeper) = start() else { return };
+    let (user, mut job) = (USER + 2, 0);
+    for room in [room(&keeper, user), Some(Room { user, sandbox: None, alias: None })] {
+        // The rank is a child of the command, a daemon that ends by itself, or one that is killed with the task.
+        for script in [format!("{RANK} 0"), format!("({RANK} 0 &) | cat"), format!("({RANK} 100 &) | head -n 1")] {
+            job += 1;
+            keeper.send([Message::Spawn(Spawn { room: room.clone(), ..shell(&keeper, job, user, "exec sleep 100") })]);
+            keeper.started(key(job));
+            let part = Exec { is_part: true, ..order(job, &script) };
+            assert_eq!(finish(ExecProcess::start(keeper.directory(), &part).unwrap()).1, "\n");
+            upgrade(&mut keeper);
+            keeper.send([Message::Stop(Stop { key: Some(key(job)), immediately: true })]);
+            let exited = keeper.exited(key(job));
+            assert!((200..400).contains(&exited.cpu_ms) && exited.max_memory_kib >= 64 << 10, "{exited:?}");
+        }
+    }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proto::{
     internal::Reservation,
-    v1::{AttemptKey, Cause},
+    v1::{AttemptKey, Cause, Ended},
 };
 
 use crate::{
@@ -16,7 +16,22 @@ use crate::{
     explain::describe_end,
     job::{Fact, Job, JobSettings, Kill, NodeEnd, Phase, Record},
     limits,
+    outcome::End,
 };
+
+impl State {
+    /// The reason why an attempt was stopped: `asked` by the grid, or `WorkerLost` if a restarted agent stopped its node.
+    pub(in crate::apply) fn stop_cause(&self, key: &AttemptKey, ended: &Ended, asked: Option<Cause>) -> Option<Cause> {
+        let was_restarted = ended.agent_restarted
+            && ended.cause() == Cause::WorkerLost
+            && self.nodes_of(key.job_id) > 0
+            && self.has(Feature::TighterStops);
+        match asked {
+            None | Some(Cause::Gang | Cause::ExitCode) if was_restarted => Some(Cause::WorkerLost),
+            asked => asked,
+        }
+    }
+}
 
 impl Step<'_> {
     /// Handles the end of a lease: decides on a task at once, and on a node together with the other nodes.
@@ -127,6 +142,8 @@ impl Step<'_> {
 
     /// Decides an attempt whose nodes have all ended. One node's end is charged to the budgets, and the others follow it.
     fn decide_gang(&mut self, id: u64, attempt: u32) {
+        // A worker of an older release applies the time limit to an idle node too.
+        let excuses_time_limit = self.state.has(Feature::TighterStops);
         let job = self.state.jobs.get_mut(id).expect("a node is of a job");
         let gang = job.extra_mut().gang.take().expect("a node belongs to an attempt");
         let (terms, mut ends) = (job.terms.clone(), take_ends(job));
@@ -134,7 +151,8 @@ impl Step<'_> {
         if terms.launches_first && ends[0].is_success() && !terms.ask.has_outputs {
             // The command ended before an eviction reached it, and the other nodes only served it. An evicted node
             // uploads no outputs, so a job that has some must run again.
-            for end in ends.iter_mut().filter(|end| end.fact.cause == Cause::Preempted) {
+            let is_excused = |cause| cause == Cause::Preempted || (cause == Cause::TimeLimit && excuses_time_limit);
+            for end in ends.iter_mut().filter(|end| is_excused(end.fact.cause)) {
                 (end.fact.cause, end.fact.exit_code, end.fact.signal) = (Cause::ExitCode, 0, 0);
             }
         }
@@ -152,6 +170,7 @@ impl Step<'_> {
         let order = |rank: &u32| (precedence(&ends[*rank as usize], &terms), gang.first_failure != Some(*rank));
         let decisive = (0..terms.nodes()).min_by_key(order).expect("a job has a node");
         let NodeEnd { fact, killed, retryable, .. } = ends[decisive as usize].clone();
+        let is_requeue = killed == Some(Cause::WorkerLost) && gang.stopped.is_none() && !terms.at_most_once;
         let killed = gang.stopped.or(killed.filter(|cause| *cause == Cause::Preempted));
         // A job that has ended itself waits for its turn again.
         if !matches!(fact.cause, Cause::WorkerLost | Cause::SpotReclaimed) {
@@ -161,7 +180,8 @@ impl Step<'_> {
             let cpu_ms = ends.iter().map(|end| end.fact.cpu_ms).fold(0, u64::saturating_add);
             self.count_lost_cpu(&key(decisive), cpu_ms - fact.cpu_ms);
         }
-        let end = self.conclude(Ending { key: key(decisive), fact, killed, retryable, manifest: None });
+        let ending = Ending { key: key(decisive), fact, killed, retryable, manifest: None };
+        let end = if is_requeue { self.requeue_node(ending) } else { self.conclude(ending) };
         for (rank, NodeEnd { fact, .. }) in (0..).zip(ends).filter(|(rank, _)| *rank != decisive) {
             let records = &mut self.state.jobs.get_mut(id).expect("it was found").records;
             if let Some(charged) = records.get(&decisive).cloned() {
@@ -171,6 +191,20 @@ impl Step<'_> {
             let fact = if cancelled.is_some() { fact } else { fact_of_follower(fact, decisive) };
             self.record_end(Ending { key: key(rank), fact, killed: cancelled, retryable, manifest: None }, end);
         }
+    }
+
+    /// Charges an agent's restart to the requeues while they last, since a rolling upgrade may hit each node in turn.
+    fn requeue_node(&mut self, mut ending: Ending) -> End {
+        let job = self.state.jobs.get_mut(ending.key.job_id).expect("a node is of a job");
+        let record = job.records.get_mut(&ending.key.ordinal).expect("a node has a record");
+        if record.requeues >= limits::REQUEUES {
+            return self.conclude(ending);
+        }
+        record.requeues += 1;
+        let end = End::Retried { not_before_ms: self.state.time_ms };
+        self.settle_eviction(&mut ending);
+        self.record_end(ending, end);
+        end
     }
 }
 

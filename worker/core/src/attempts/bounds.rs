@@ -1,13 +1,14 @@
-//! The bound on an eviction: another job waits for the room, so the grace period and the last save are each cut short.
+//! The bound on a stop, such as an eviction: the grace period and the last save are each cut short.
 //!
-//! A restarted agent gets the kill again, and counts from then.
+//! The keeper is told too, so that a restart of the agent gives a process no more time. A keeper of an older release ignores
+//! that; a restarted agent then gets the kill again, and counts from then.
 
 use proto::v1::Cause;
 
 use super::AttemptState;
 use crate::{Core, Effect, Key};
 
-/// The time that an evicted attempt has for its current step.
+/// The time that a stopping attempt has for its current step.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Bound {
     length_ms: u64,
@@ -21,13 +22,26 @@ impl Bound {
 }
 
 impl Core {
-    /// Bounds what is left of an attempt. A repeat gives it no more time.
+    /// Bounds what is left of an attempt. A later bound can only shorten that.
     pub(super) fn set_bound(&mut self, key: Key, length_ms: u64) {
         let Some(attempt) = self.attempts.all.get_mut(&key) else { return };
         let is_stopping = attempt.stage.has_process() || matches!(attempt.stage, AttemptState::Saving { .. });
-        if is_stopping && attempt.bound.is_none() {
-            attempt.bound = Some(Bound { length_ms, due_ms: u64::MAX });
+        if !is_stopping {
+            return;
+        }
+        let bound = attempt.bound.get_or_insert(Bound { length_ms, due_ms: u64::MAX });
+        bound.length_ms = bound.length_ms.min(length_ms);
+        if self.now_ms.saturating_add(length_ms) < bound.due_ms {
             self.renew_bound(key);
+            self.limit_grace(key);
+        }
+    }
+
+    /// Tells the keeper how much time a bounded process has left.
+    pub(super) fn limit_grace(&mut self, key: Key) {
+        let attempt = self.attempts.all.get(&key).filter(|attempt| attempt.stage.has_process());
+        if let Some(bound) = attempt.and_then(|attempt| attempt.bound).filter(|bound| !bound.is_over(self.now_ms)) {
+            self.effects.push(Effect::LimitGrace { key, max_grace_ms: bound.due_ms - self.now_ms });
         }
     }
 
