@@ -100,6 +100,7 @@ nav:
       - operate/monitoring.md
       - operate/events.md
       - operate/history.md
+      - operate/memory.md
       - operate/coordinators.md
       - operate/upgrades.md
       - operate/backup.md
@@ -132,6 +133,7 @@ nav:
       - design/staging.md
       - design/shipping.md
       - design/history.md
+      - design/memory.md
       - design/autoscaling.md
       - design/aws.md
       - design/aws-up.md

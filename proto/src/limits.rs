@@ -36,8 +36,10 @@ pub const JOB_LABEL_NAME_BYTES: usize = 128;
 pub const LABEL_BYTES: usize = 256;
 /// Bytes of a request id.
 pub const REQUEST_ID_BYTES: usize = 256;
-/// Request ids that are kept.
+/// Request ids that are kept at most. The smallest voter's memory allows 524,288 per GiB.
 pub const REQUEST_IDS: usize = 16_000_000;
+/// Request ids that are kept however little memory there is.
+pub const LEAST_REQUEST_IDS: usize = 100_000;
 /// The retention of a request id, in milliseconds of log time: 24 h.
 pub const REQUEST_ID_MS: u64 = 24 * 3_600_000;
 /// Submit streams that are remembered, each for [`REQUEST_ID_MS`] after its last use.
@@ -264,13 +266,19 @@ pub const KEEP_MS: u64 = 7 * 86_400_000;
 pub const LONGEST_KEEP_MS: u64 = 3_652 * 86_400_000;
 /// The default limit on the number of ended jobs in the state.
 pub const KEEP_JOBS: u64 = 1_000_000;
+/// Tasks of an owner's newest job up to which it stays in memory after its end.
+pub const NEWEST_JOB_TASKS: u32 = 1_000;
+/// Memory that is reserved for the attempt of each task that has not ended.
+pub const RESERVED_TASK_BYTES: u64 = 32;
+/// Memory that is also reserved for such a task if its job has outputs.
+pub const RESERVED_OUTPUT_BYTES: u64 = 160;
 /// Ends that wait in the outbox, 32 bytes each; further ones are dropped and counted.
 pub const UNSENT_ENDS: usize = 2_000_000;
 /// Ends of tasks are dropped once so many ends wait, which leaves the rest of the room to ends of jobs.
 pub const UNSENT_TASK_ENDS: usize = 1_000_000;
 /// Back-offs and job time limits that one tick expires; if more are due, the next tick follows at once.
 pub const DUE_IN_A_TICK: u32 = 10_000;
-/// Approximate bytes of ended jobs in the state; above this, the oldest move to the history early.
+/// Approximate bytes of ended jobs in a state without a memory limit; above this, the oldest move to the history early.
 pub const KEEP_BYTES: u64 = 256 << 20;
 /// Approximate bytes of a history segment, which ends with the record or chunk of tasks that reaches this size.
 pub const SEGMENT_BYTES: usize = 512 << 10;

@@ -110,8 +110,8 @@ fn set_environment(command: &mut Command, state: &State, record: &Record) -> Res
         let text = name.to_string_lossy();
         let foreign =
             ["MILLGRID_COORDINATOR_", "MILLGRID_WORKER_", "AWS_"].iter().any(|prefix| text.starts_with(prefix));
-        // `millgrid dev` doesn't write this key, and a test of failures wants it short.
-        if foreign && text != "MILLGRID_WORKER_OUTAGE_TIMEOUT" {
+        // `millgrid dev` doesn't write these keys, and tests of failures and limits set them.
+        if foreign && !["MILLGRID_WORKER_OUTAGE_TIMEOUT", "MILLGRID_COORDINATOR_MEMORY_MIB"].contains(&&*text) {
             command.env_remove(&name);
         }
     }

@@ -296,7 +296,7 @@ impl Core {
     /// Handles another member's status report.
     fn reported(&mut self, report: &MemberReport) {
         if self.context.hear(report) {
-            self.history.note(report.from, report.held_segments, report.newest_rules);
+            self.history.note(report);
             self.marks.reported(report);
         }
     }

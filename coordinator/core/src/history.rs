@@ -10,8 +10,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use proto::{
     internal::{
-        CutSegment, RaiseRules, Refusal, SettleSegments, call_request::Request as Asked, call_response::Response,
-        command::Command,
+        CutSegment, MemberReport, RaiseRules, Refusal, SetMemory, SettleSegments, call_request::Request as Asked,
+        call_response::Response, command::Command,
     },
     v1,
 };
@@ -48,7 +48,7 @@ pub(crate) struct History {
     not_before_ms: u64,
     /// The local time at which a cut became due. The cut is delayed to batch more jobs.
     due_since_ms: Option<u64>,
-    /// The other members' reported segments and rules versions.
+    /// The other members' reported segments, rules versions and memory.
     others: BTreeMap<u64, Peer>,
 }
 
@@ -56,6 +56,7 @@ pub(crate) struct History {
 struct Peer {
     held: u32,
     newest_rules: u32,
+    memory_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -78,8 +79,11 @@ pub(crate) enum Purpose {
 
 impl Purpose {
     /// The jobs that the call's answer shows, and in what detail.
-    fn shows(&self) -> (Vec<u64>, Detail) {
+    fn shows(&self, state: &State) -> (Vec<u64>, Detail) {
         match self {
+            Self::Query(asker, Asked::GetJob(v1::GetJobRequest { last: true, .. })) => {
+                (state.newest_job_of(&asker.caller.name).into_iter().collect(), Detail::Record)
+            }
             Self::Query(_, Asked::GetJob(v1::GetJobRequest { job_id, last: false, .. }))
             | Self::Query(_, Asked::GetFlow(v1::GetFlowRequest { job_id, .. }))
             | Self::Write(_, Outcome::Job(job_id) | Outcome::Cancelled { job: job_id, .. }) => {
@@ -129,9 +133,10 @@ impl History {
         self.held.through()
     }
 
-    /// Records another member's reported segments and rules version.
-    pub(crate) fn note(&mut self, member: u64, held: u32, newest_rules: u32) {
-        self.others.insert(member, Peer { held, newest_rules });
+    /// Records another member's reported segments, rules version and memory.
+    pub(crate) fn note(&mut self, report: &MemberReport) {
+        let MemberReport { from, held_segments: held, newest_rules, memory_bytes, .. } = *report;
+        self.others.insert(from, Peer { held, newest_rules, memory_bytes });
     }
 
     /// The state with a job that was loaded from the history for this call.
@@ -168,7 +173,7 @@ impl History {
         }
     }
 
-    /// Leader only: raises the rules version, settles segments or cuts a segment, one command at a time.
+    /// Leader only: raises the rules version, sets the memory limit, or settles or cuts segments, one command at a time.
     pub(crate) fn tick(&mut self, context: &mut Context) {
         if self.flying || context.now_ms() < self.not_before_ms {
             return;
@@ -184,6 +189,9 @@ impl History {
             // A member that doesn't follow rules 8 would halt at this field, and its snapshots would lack the result.
             let keeps_job_syntax = version == scheduler::Feature::LiteralBraces.since() && self.all_follow(context, 8);
             return Some(Command::RaiseRules(RaiseRules { version, keeps_job_syntax }));
+        }
+        if let Some(bytes) = self.changed_memory(context) {
+            return Some(Command::SetMemory(SetMemory { bytes }));
         }
         let settled = context.state().settled_segments();
         let through = self.held_by_majority(context).min(context.state().segments().len() as u32);
@@ -229,6 +237,15 @@ impl History {
         settings.newest_rules >= version && self.others(context, &settings.members).all(follows)
     }
 
+    /// The memory of the smallest voter, if the state should record it. The value rises only when every voter has reported.
+    fn changed_memory(&self, context: &Context) -> Option<u64> {
+        let (settings, recorded) = (context.settings(), context.state().voter_memory_bytes());
+        let voters = self.others(context, &settings.members).chain(self.others(context, &settings.leaving));
+        let sizes = voters.map(|voter| voter.map_or(recorded, |peer| peer.memory_bytes));
+        let smallest = sizes.chain([settings.memory_bytes]).filter(|bytes| *bytes > 0).min()?;
+        (smallest != recorded && context.state().has(scheduler::Feature::MemoryLimit)).then_some(smallest)
+    }
+
     /// The highest segment up to which a majority has all. During a membership change both voter sets count.
     fn held_by_majority(&self, context: &Context) -> u32 {
         let held = |members: &[u64]| {
@@ -268,7 +285,7 @@ impl History {
         if context.state().moved_jobs() == 0 {
             return Some(purpose);
         }
-        let (mut jobs, detail) = purpose.shows();
+        let (mut jobs, detail) = purpose.shows(context.state());
         jobs.extend(asked.iter().filter(|job| !jobs.contains(job)).copied().collect::<Vec<_>>());
         let away = self.away(context, call, jobs);
         if away.is_empty() {

@@ -43,6 +43,8 @@ pub struct Settings {
     /// The newest version of the rules that this member follows, 1 to [`scheduler::NEWEST_RULES`]. Below the newest, the
     /// grid's rules aren't raised, so that an older release can take over again.
     pub newest_rules: u32,
+    /// The memory that this member may use; 0: unknown. The state is limited to a quarter of the smallest voter's.
+    pub memory_bytes: u64,
     /// Ended jobs that are due for the history wait this long, so that they move in one batch.
     pub cut_pause_ms: u64,
     /// Whether the surroundings send the ends in the outbox; a leader without it closes the outbox.
@@ -74,6 +76,7 @@ impl Settings {
             session_expiry_ms: 35_000,
             failover_expiry_ms: 60_000,
             newest_rules: scheduler::NEWEST_RULES,
+            memory_bytes: 0,
             cut_pause_ms: 60_000,
             sends_ends: false,
             snapshot_bytes: 64 << 20,

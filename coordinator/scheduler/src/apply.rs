@@ -177,6 +177,7 @@ commands! {
     SetHistory (request)    since 2: admit_history,      set_history;
     CutSegment              since 2: admit_cut,          cut_segment;
     SettleSegments          since 2: admit_settle,       settle_segments;
+    SetMemory               since 9: admit_always,       set_memory;
     SetOutbox               since 6: admit_always,       set_outbox;
     RaiseRules              since 1: admit_raise,        raise_rules;
     Tick                    since 1: admit_always,       tick;
@@ -228,6 +229,7 @@ impl<'s> Step<'s> {
         self.state.admit_new(command)?;
         let outcome = self.carry_out(command);
         self.state.requests.store(request_of(command), &outcome, self.state.time_ms);
+        self.state.requests.bound(self.state.most_request_ids());
         self.settle();
         Ok(outcome)
     }
@@ -296,7 +298,7 @@ impl<'s> Step<'s> {
     fn settle(&mut self) {
         loop {
             self.settle_jobs();
-            let Some((id, first, count)) = self.twins.pop() else { return };
+            let Some((id, first, count)) = self.twins.pop() else { return self.state.count_footprints() };
             let waiting: Vec<u64> =
                 self.state.indexes.twins.range((id, 0)..=(id, u64::MAX)).map(|(_, waiting)| *waiting).collect();
             for waiting in waiting {
@@ -314,7 +316,7 @@ impl<'s> Step<'s> {
             let ended = job.ended();
             let ends_now = ended && job.ended_ms.get().is_none();
             if job.ended_ms.get().is_some() {
-                history.void(id);
+                history.void(id, job);
                 history.set_free(*rules, id, job, false);
             }
             if ends_now {
@@ -338,7 +340,7 @@ impl<'s> Step<'s> {
             job.indexed.unended = counts.unended();
             job.indexed.publishing = counts.publishing;
             let now = job.indexed;
-            indexes.count_unended(&job.terms.owner, before.unended, now.unended);
+            indexes.count_unended(&job.terms, before.unended, now.unended);
             indexes.count_unpublished(&job.terms.owner, before.publishing, now.publishing);
             if now.queued != before.queued {
                 let queue = queues.get_mut(&job.terms.queue).expect("a job's queue exists");

@@ -11,8 +11,9 @@ use crate::{
     State,
     history::{kept_bytes, time_of_end},
     indexes::{Bucket, QueuePosition, turn_of},
-    job::{Job, Phase, TaskPhase},
+    job::{Job, JobSettings, Phase, TaskPhase},
     limits,
+    memory::footprint,
     owners::{Holdings, bytes_of},
     queue::Load,
     session::Holds,
@@ -61,6 +62,9 @@ struct Census {
     /// The bytes of each ended job, by end time and id.
     ended: BTreeMap<(i64, u64), u64>,
     owners: BTreeMap<Arc<str>, Holdings>,
+    settings: BTreeSet<Arc<JobSettings>>,
+    ended_bytes: u64,
+    written_bytes: u64,
     blob_uses: BTreeMap<[u8; 32], u64>,
     unended: u64,
     unpublished: u64,
@@ -202,6 +206,13 @@ impl State {
         owner.tasks += u64::from(counts.unended());
         owner.unpublished += u64::from(counts.publishing);
         owner.job_bytes += bytes_of(job);
+        owner.output_tasks += if job.terms.ask.has_outputs { counts.unended().into() } else { 0 };
+        let bytes = footprint::of_job(job);
+        *(if job.ended() { &mut census.ended_bytes } else { &mut owner.memory_bytes }) += bytes;
+        census.written_bytes += if self.history.is_written(id) { bytes } else { 0 };
+        if census.settings.insert(job.terms.clone()) {
+            owner.memory_bytes += footprint::of_settings(&job.terms);
+        }
         if !job.ended() {
             census.open_by_owner.insert((job.terms.owner.clone(), id));
         }
@@ -265,13 +276,16 @@ impl State {
         let history = &self.history;
         let count = history.segments.len();
         let written = |id: u64| history.cuts.contains_key(&id) || history.part.is_some_and(|part| part.job == id);
-        let newest = |id: u64| self.jobs.get(id).is_some_and(|job| census.newest.get(&job.terms.owner) == Some(&id));
+        let staying = |id: u64| self.jobs.get(id).filter(|job| self.stays_as_newest(job));
+        let newest = |id: u64| staying(id).is_some_and(|job| census.newest.get(&job.terms.owner) == Some(&id));
         let bound = |id: u64| newest(id) || census.twins.iter().any(|(twin, _)| *twin == id);
         let free = census.ended.iter().filter(|((_, id), _)| !written(*id) && !bound(*id));
         let free: BTreeMap<_, _> = free.map(|(ended, bytes)| (*ended, *bytes)).collect();
-        let listed: BTreeSet<_> = history.free.iter().copied().collect();
+        let listed: BTreeSet<_> = history.free.iter().chain(&history.free_failed).copied().collect();
         equal("ended jobs that may leave are listed", &listed, &free.keys().copied().collect())?;
         equal("their bytes add up", &history.free_bytes, &free.values().sum())?;
+        equal("the memory of ended jobs adds up", &self.indexes.ledger.ended_bytes, &census.ended_bytes)?;
+        equal("the memory of written jobs adds up", &history.written_bytes, &census.written_bytes)?;
         equal("jobs that are here are counted", &self.jobs.here(), &census.jobs)?;
         holds("what is settled was cut", history.settled as usize <= count, || format!("{}", history.settled))?;
         let ended = |id: u64| self.jobs.get(id).is_some_and(Job::ended);

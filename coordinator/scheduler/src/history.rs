@@ -14,6 +14,7 @@ mod cut;
 mod settle;
 
 use imbl::{OrdMap, OrdSet, Vector};
+use proto::v1::JobState;
 
 pub use self::archive::{Archive, Detail};
 use crate::{Feature, State, job::Job, limits, owners::bytes_of};
@@ -49,8 +50,12 @@ pub(crate) struct History {
     pub part: Option<Part>,
     /// Derived: ended jobs that may be written, by the time of their end: see [`time_of_end`].
     pub free: OrdSet<(i64, u64)>,
-    /// Derived: the approximate size of the jobs in `free`.
+    /// Derived: like `free`, which leaves them out, the jobs that failed.
+    pub free_failed: OrdSet<(i64, u64)>,
+    /// Derived: the approximate size of the jobs in both sets, in a segment.
     pub free_bytes: u64,
+    /// Derived: the footprints of the jobs in `cuts` and `part`, which are about to leave.
+    pub written_bytes: u64,
 }
 
 /// The segments that a job was written to.
@@ -94,14 +99,19 @@ impl Default for History {
             cuts: OrdMap::new(),
             part: None,
             free: OrdSet::new(),
+            free_failed: OrdSet::new(),
             free_bytes: 0,
+            written_bytes: 0,
         }
     }
 }
 
 impl History {
-    /// Forgets that a job was written, because the job has changed and the written copy is stale.
-    pub fn void(&mut self, id: u64) {
+    /// Forgets that a job was written, because the job leaves, or has changed and the written copy is stale.
+    pub fn void(&mut self, id: u64, job: &Job) {
+        if self.is_written(id) {
+            self.written_bytes -= job.indexed.footprint;
+        }
         self.cuts.remove(&id);
         self.part.take_if(|part| part.job == id);
     }
@@ -109,14 +119,24 @@ impl History {
     /// Puts an ended job among those that may be written, or takes it out.
     pub fn set_free(&mut self, rules: u32, id: u64, job: &Job, free: bool) {
         let Some(ended) = time_of_end(rules, job) else { return };
-        if free && self.free.insert((ended, id)).is_none() {
+        let set = if job.state() == JobState::Failed { &mut self.free_failed } else { &mut self.free };
+        if free && set.insert((ended, id)).is_none() {
             self.free_bytes += kept_bytes(job);
-        } else if !free && self.free.remove(&(ended, id)).is_some() {
+        } else if !free && self.free.remove(&(ended, id)).or_else(|| self.free_failed.remove(&(ended, id))).is_some() {
             self.free_bytes -= kept_bytes(job);
         }
     }
 
-    fn is_written(&self, id: u64) -> bool {
+    fn free_jobs(&self) -> u64 {
+        (self.free.len() + self.free_failed.len()) as u64
+    }
+
+    /// Whether the jobs that may be written are enough for a whole segment.
+    pub fn fills_segment(&self) -> bool {
+        self.free_jobs() >= limits::SEGMENT_JOBS as u64 || self.free_bytes >= limits::SEGMENT_BYTES as u64
+    }
+
+    pub fn is_written(&self, id: u64) -> bool {
         self.cuts.contains_key(&id) || self.part.is_some_and(|part| part.job == id)
     }
 }
@@ -162,22 +182,30 @@ impl State {
 
     /// Whether there is enough to write for more than one segment, by the number of jobs or by their bytes.
     pub fn is_history_full(&self) -> bool {
-        let over = (self.history.free.len() as u64).saturating_sub(self.history.keep_jobs);
+        let over = self.history.free_jobs().saturating_sub(self.history.keep_jobs);
         self.history.part.is_some()
             || over >= limits::SEGMENT_JOBS as u64
             || self.is_heavy(limits::SEGMENT_BYTES as u64)
+            || self.is_memory_pressing()
     }
 
-    /// Whether ended jobs exceed their limit in bytes by more than `over`.
+    /// Whether ended jobs exceed by more than `over` the bytes that they may take in a state without a memory limit.
     fn is_heavy(&self, over: u64) -> bool {
-        self.has(Feature::OwnerShares) && self.history.free_bytes > limits::KEEP_BYTES + over
+        self.has(Feature::OwnerShares)
+            && self.voter_memory_bytes == 0
+            && self.history.free_bytes > limits::KEEP_BYTES + over
     }
 
     /// The ended job to be written next, if one is due.
     fn next_to_write(&self, time_ms: u64, wall_ms: i64) -> Option<u64> {
         let history = &self.history;
-        let (ended, id) = history.free.get_min().copied()?;
-        let many = history.free.len() as u64 > history.keep_jobs || self.is_heavy(0);
+        let mut oldest = [&history.free, &history.free_failed].into_iter().filter_map(OrdSet::get_min).copied();
+        if self.excess_bytes() > 0 {
+            // Failed jobs go last, since a job in the history can't be retried.
+            return oldest.next().map(|(_, id)| id);
+        }
+        let (ended, id) = oldest.min()?;
+        let many = history.free_jobs() > history.keep_jobs || self.is_heavy(0);
         let age = if self.has(Feature::LogTime) {
             i64::try_from(time_ms).unwrap_or(i64::MAX).saturating_sub(1_000 * ended)
         } else {
@@ -189,7 +217,7 @@ impl State {
     /// Switches the history to log time. Jobs that have already ended count as ending now, because only the wall clock
     /// knows their real age.
     pub(crate) fn date_ends_by_log_time(&mut self) {
-        (self.history.free, self.history.free_bytes) = (OrdSet::new(), 0);
+        (self.history.free, self.history.free_failed, self.history.free_bytes) = (OrdSet::new(), OrdSet::new(), 0);
         let ended: Vec<(u64, i64)> = self.jobs.iter().filter_map(|(id, job)| Some((id, job.ended_ms.get()?))).collect();
         for (id, ended_ms) in ended {
             self.jobs.get_mut(id).expect("it was listed").end(ended_ms, self.time_ms);
@@ -200,8 +228,17 @@ impl State {
     /// Whether an ended job must stay in the state: `last` refers to an owner's newest job, and task-by-task dependents
     /// need the job's tasks, also when they are retried.
     fn is_bound(&self, id: u64) -> bool {
-        let newest = self.jobs.get(id).and_then(|job| self.indexes.newest.get(&job.terms.owner));
+        let newest = self
+            .jobs
+            .get(id)
+            .filter(|job| self.stays_as_newest(job))
+            .and_then(|job| self.indexes.newest.get(&job.terms.owner));
         newest == Some(&id) || self.indexes.twins.range((id, 0)..=(id, u64::MAX)).next().is_some()
+    }
+
+    /// Under a memory limit a large array moves even if it is its owner's newest job: it could keep everyone from submitting.
+    pub(crate) fn stays_as_newest(&self, job: &Job) -> bool {
+        self.voter_memory_bytes == 0 || job.tasks.count() <= limits::NEWEST_JOB_TASKS
     }
 
     /// Puts a job among those that may be written, or takes it out.

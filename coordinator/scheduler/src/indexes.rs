@@ -9,6 +9,7 @@ use imbl::{OrdMap, OrdSet};
 pub(crate) use self::ready_queue::ReadyQueue;
 use crate::{
     job::{Job, JobSettings, Jobs, Phase},
+    memory::Ledger,
     owners::{Holdings, Owners, bytes_of},
     requirements::Requirements,
 };
@@ -55,6 +56,7 @@ pub(crate) struct Indexes {
     pub spec_bytes: u64,
     /// Each owner's holdings.
     pub owners: Owners,
+    pub ledger: Ledger,
 }
 
 /// The key of jobs whose tasks are interchangeable for the planner: where one task doesn't fit, none does.
@@ -119,10 +121,10 @@ impl Indexes {
     }
 
     /// Updates an owner's count of unended tasks when a job's count changes from `before` to `now`.
-    pub fn count_unended(&mut self, owner: &Arc<str>, before: u32, now: u32) {
+    pub fn count_unended(&mut self, terms: &JobSettings, before: u32, now: u32) {
         if before != now {
-            let tasks = |tasks: u32| Holdings { tasks: tasks.into(), ..Holdings::default() };
-            self.owners.change(owner, tasks(before), tasks(now));
+            let tasks = |tasks: u32| Holdings::of_tasks(tasks.into(), terms.ask.has_outputs);
+            self.owners.change(&terms.owner, tasks(before), tasks(now));
         }
     }
 
@@ -226,6 +228,7 @@ impl Indexes {
         if job.indexed.open == open {
             return;
         }
+        self.count_footprint(job, job.indexed.footprint, 0);
         job.indexed.open = open;
         if let Some(parent) = proto::parent::of(job.text.spec()).filter(|parent| parent.job_id < id) {
             let link = (parent.job_id, id);
@@ -235,6 +238,7 @@ impl Indexes {
                 self.children.remove(&link)
             };
         }
+        self.count_footprint(job, 0, job.indexed.footprint);
         for edge in job.after() {
             if open {
                 self.open_dependents.insert((edge.job, id));
@@ -258,6 +262,8 @@ impl Indexes {
     pub fn remove_job(&mut self, id: u64, job: &Job) {
         self.spec_bytes -= job.text.spec().len() as u64;
         self.owners.take(&job.terms.owner, one_job(job));
+        self.count_footprint(job, job.indexed.footprint, 0);
+        self.release_settings(&job.terms);
         for edge in job.after() {
             self.dependents.remove(&(edge.job, id));
             if edge.is_by_task() {
@@ -291,6 +297,7 @@ impl Indexes {
     pub fn add_job(&mut self, id: u64, job: &Job) {
         self.spec_bytes += job.text.spec().len() as u64;
         self.owners.add(&job.terms.owner, one_job(job));
+        self.use_settings(&job.terms);
         let newest = self.newest.entry(job.terms.owner.clone()).or_default();
         *newest = id.max(*newest);
         for edge in job.after() {

@@ -11,9 +11,11 @@ mod failures;
 mod gang;
 mod jobs;
 mod moment;
+mod outputs;
 mod published_keys;
 mod record;
 mod settings;
+mod small_map;
 mod span;
 mod tasks;
 mod text;
@@ -31,8 +33,9 @@ pub(crate) use self::{
     gang::{Gang, NodeEnd},
     jobs::Jobs,
     moment::Moment,
+    outputs::{Outputs, Published},
     published_keys::PublishedKeys,
-    record::{Kill, Lease, Phase, Publication, Published, Record},
+    record::{Kill, Lease, Phase, Publication, Record},
     settings::{Asked, JobSettings, Rule, admit_terms, admit_time_limit, backoff_of},
     span::Span,
     tasks::{CHUNK, Chunk, TaskPhase, Tasks},
@@ -157,7 +160,7 @@ pub(crate) struct Extra {
     pub reason: Option<Arc<str>>,
     pub failures: Failures,
     /// The tasks' published outputs, by ordinal.
-    pub outputs: OrdMap<u32, Arc<Published>>,
+    pub outputs: Outputs,
     /// Bytes of all details among the facts of its attempts.
     pub details_bytes: u32,
     /// Wall clock at the last cancel or skip: the end of tasks that never had an attempt.
@@ -268,6 +271,8 @@ pub(crate) struct Indexed {
     pub unended: u32,
     /// The job's tasks that are counted as unpublished.
     pub publishing: u32,
+    /// The memory that is counted for the job, in bytes.
+    pub footprint: u64,
 }
 
 impl Job {
@@ -425,6 +430,6 @@ mod tests {
     #[test]
     fn a_job_of_one_task_is_small() {
         // A million of these are queued at once; their names, specs and index entries come on top.
-        assert!(size_of::<Job>() <= 200, "{} bytes", size_of::<Job>());
+        assert!(size_of::<Job>() <= 208, "{} bytes", size_of::<Job>());
     }
 }

@@ -8,7 +8,7 @@
 //! point in `apply`. *Invariant*: what is derived (module `indexes`) decides nothing, and isn't in a snapshot.
 //!
 //! In reading order: `limits`, `outcome`, `ask`, `job` (the record of a job and of its tasks), `session`, `queue`, `state`,
-//! `apply` (a file per command), `plan`, `explain`, `view`, `history`, `access`, `rules`, `check`, `snapshot`.
+//! `apply` (a file per command), `plan`, `explain`, `view`, `history`, `memory`, `access`, `rules`, `check`, `snapshot`.
 
 mod access;
 mod apply;
@@ -21,6 +21,7 @@ mod history;
 mod indexes;
 mod job;
 mod licenses;
+mod memory;
 mod outbox;
 mod outcome;
 mod owners;
@@ -49,6 +50,7 @@ pub use check::Violation;
 pub use explain::Pool;
 pub use history::{Archive, Detail, Segment, Segments};
 pub use job::Tombstone;
+pub use memory::Memory;
 pub use outbox::{Notice, Outbox, Unsent};
 pub use outcome::{Applied, Decided, End, Event, Outcome, SessionEnd, Verdict};
 pub use owners::{Holdings, share};

@@ -25,12 +25,29 @@ pub struct Holdings {
     pub streams: u64,
     /// Tasks whose outputs are being published.
     pub unpublished: u64,
+    /// Tasks that have not ended, of jobs with outputs.
+    pub output_tasks: u64,
+    /// The memory of the jobs that have not ended, and of the settings of all jobs.
+    pub memory_bytes: u64,
 }
 
-pub(crate) const ONE_STREAM: Holdings =
-    Holdings { jobs: 0, tasks: 0, job_bytes: 0, blob_bytes: 0, streams: 1, unpublished: 0 };
+pub(crate) const ONE_STREAM: Holdings = Holdings {
+    jobs: 0,
+    tasks: 0,
+    job_bytes: 0,
+    blob_bytes: 0,
+    streams: 1,
+    unpublished: 0,
+    output_tasks: 0,
+    memory_bytes: 0,
+};
 
 impl Holdings {
+    /// The holdings for a number of one job's unended tasks.
+    pub(crate) fn of_tasks(tasks: u64, has_outputs: bool) -> Self {
+        Self { tasks, output_tasks: if has_outputs { tasks } else { 0 }, ..Self::default() }
+    }
+
     fn each(self, other: Self, change: impl Fn(u64, u64) -> u64) -> Self {
         Self {
             jobs: change(self.jobs, other.jobs),
@@ -39,6 +56,8 @@ impl Holdings {
             blob_bytes: change(self.blob_bytes, other.blob_bytes),
             streams: change(self.streams, other.streams),
             unpublished: change(self.unpublished, other.unpublished),
+            output_tasks: change(self.output_tasks, other.output_tasks),
+            memory_bytes: change(self.memory_bytes, other.memory_bytes),
         }
     }
 }
@@ -161,10 +180,14 @@ impl State {
         (mine >= share(most, all - mine).max(limits::LEAST_UNPUBLISHED)).then_some(mine)
     }
 
-    /// Whether the tasks of a bucket wait until earlier outputs are published.
+    /// Whether an owner's tasks with outputs wait until earlier outputs are published, or have left the memory.
+    pub(crate) fn holds_up_outputs(&self, owner: &str) -> bool {
+        self.too_many_unpublished(owner).is_some() || self.lacks_memory_for_outputs(owner)
+    }
+
+    /// Whether [`Self::holds_up_outputs`] applies to the tasks of a bucket.
     pub(crate) fn awaits_publications(&self, bucket: &Bucket) -> bool {
-        bucket.ask.has_outputs
-            && bucket.owner.as_deref().is_some_and(|owner| self.too_many_unpublished(owner).is_some())
+        bucket.ask.has_outputs && bucket.owner.as_deref().is_some_and(|owner| self.holds_up_outputs(owner))
     }
 
     /// Refuses a request that would leave an owner with more than is free.
@@ -178,7 +201,7 @@ impl State {
                 return Err(Rejection::exhausted("OWNER_SHARE", field, message).hint(hint));
             }
         }
-        Ok(())
+        self.admit_memory(owner, more)
     }
 }
 

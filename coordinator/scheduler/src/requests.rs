@@ -177,7 +177,6 @@ impl Requests {
         let owner = if self.by_owner { request.owner.as_str() } else { "" };
         let minute = (time_ms + limits::REQUEST_ID_MS).div_ceil(MINUTE_MS);
         self.put(owner, minute, key_of(request), Stored { payload: payload_of(request), answer });
-        self.bound(limits::REQUEST_IDS);
     }
 
     /// Stores an answer as its owner's newest.
@@ -195,7 +194,7 @@ impl Requests {
 
     /// Evicts the oldest ids of the owner who has the most until `most` remain, so that one owner's flood can't make
     /// other owners' requests unsafe to repeat.
-    fn bound(&mut self, most: usize) {
+    pub fn bound(&mut self, most: usize) {
         while self.answers.len() > most
             && let Some((owner, _)) = self.order.iter().max_by_key(|(_, order)| order.len())
         {

@@ -62,6 +62,8 @@ pub struct State {
     pub(crate) streams: Streams,
     pub(crate) blobs: Blobs,
     pub(crate) history: History,
+    /// The memory of the smallest voter, from which the limit of the state follows; 0: no limit.
+    pub(crate) voter_memory_bytes: u64,
     pub(crate) outbox: Outbox,
     pub(crate) schedules: Schedules,
     /// Derived: the unfinished jobs that wait for a start time, as wall-clock time and job.
@@ -97,6 +99,7 @@ impl State {
             streams: Streams::default(),
             blobs: Blobs::default(),
             history: History::default(),
+            voter_memory_bytes: 0,
             outbox: Outbox::default(),
             schedules: Schedules::default(),
             delays: OrdSet::new(),

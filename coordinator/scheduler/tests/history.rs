@@ -1,8 +1,12 @@
 //! Jobs that are larger than a segment, and what a state says that has some of their segments and not all.
 #![allow(clippy::unwrap_used)]
 
+#[path = "history/allocator.rs"]
+mod allocator;
 #[path = "fixtures/commands.rs"]
 mod commands;
+#[path = "history/memory.rs"]
+mod memory;
 
 use std::sync::Arc;
 

@@ -106,6 +106,8 @@ pub struct Config {
     /// The delay for batching ended jobs before they move to the history: a few large segments are read faster than
     /// many small ones.
     pub history_pause: Duration,
+    /// The memory that this coordinator may use.
+    pub memory_bytes: u64,
     /// The bus that receives ends of jobs and tasks as events; absent: none.
     pub event_bus: Option<EventBus>,
     /// The URL to which ends of jobs and tasks are sent as spans; absent: none.

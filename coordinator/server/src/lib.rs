@@ -17,6 +17,7 @@ pub mod auth;
 pub mod cluster;
 pub mod config;
 pub mod exit;
+pub mod memory;
 
 mod archives;
 mod backup;

@@ -98,3 +98,23 @@ fn a_mistake_elsewhere_is_told_with_its_key() {
         "`ca` is missing; set it in the file, as MILLGRID_COORDINATOR_CA or with --ca",
     );
 }
+
+#[test]
+fn the_memory_is_the_least_of_the_machine_and_its_cgroups() {
+    for (cgroup, file, limit, expected) in [
+        ("0::/a/b", "a/b/memory.max", "max", 4_096_000),
+        ("0::/a/b", "a/b/memory.max", "1000", 1_000),
+        ("0::/a/b", "a/memory.high", "1000", 1_000),
+        ("0::/a/b", "a/c/memory.max", "1000", 4_096_000),
+        ("4:memory:/a\n0::/", "memory/a/memory.limit_in_bytes", "9223372036854771712", 4_096_000),
+        ("4:memory:/docker/a\n0::/", "memory/memory.limit_in_bytes", "1000", 1_000),
+    ] {
+        let (root, file) = (tempfile::tempdir().unwrap(), format!("sys/fs/cgroup/{file}"));
+        for (path, text) in [("proc/meminfo", "MemTotal:  4000 kB"), ("proc/self/cgroup", cgroup), (&file, limit)] {
+            let path = root.path().join(path);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, format!("{text}\n")).unwrap();
+        }
+        assert_eq!(coordinator::memory::available_below(root.path()), Some(expected), "{file}");
+    }
+}

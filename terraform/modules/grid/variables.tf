@@ -262,6 +262,7 @@ variable "alarms" {
     waiting_hours      = optional(number)
     disk_free_gib      = optional(number)
     certificate_days   = optional(number)
+    memory_percent     = optional(number)
     pool_stuck_minutes = optional(number)
     backup_age_minutes = optional(number)
   })

@@ -15,6 +15,10 @@ locals {
       metric = "DiskFree", statistic = "Minimum", comparison = "LessThanThreshold", threshold = var.alarms.disk_free_gib * pow(2, 30), minutes = 3
       advice = "A coordinator has less than ${var.alarms.disk_free_gib} GiB free; `millgrid doctor` names it. Enlarge its volume before new jobs are refused."
     }
+    memory = {
+      metric = "StateMemory", statistic = "Maximum", comparison = "GreaterThanThreshold", threshold = var.alarms.memory_percent, minutes = 5
+      advice = "Jobs take over ${var.alarms.memory_percent}% of their memory limit. Enlarge the coordinators before submits are refused; see docs/operate/memory.md."
+    }
     certificate-expiry = {
       metric = "CertificateLeft", statistic = "Minimum", comparison = "LessThanThreshold", threshold = var.alarms.certificate_days * 86400, minutes = 3
       advice = "The certificate of a coordinator, its issuer or the root ends within ${var.alarms.certificate_days} days. See docs/operate/certificates.md."

@@ -56,12 +56,13 @@ variable "alarms" {
   type = object({
     waiting_hours      = optional(number, 12)
     disk_free_gib      = optional(number, 4)
+    memory_percent     = optional(number, 80)
     certificate_days   = optional(number, 14)
     pool_stuck_minutes = optional(number, 30)
     backup_age_minutes = optional(number, 30)
   })
   default     = {}
-  description = "Thresholds: the age of the oldest task that waits for a worker, a coordinator's free disk, the life left to its certificates, the time in which a pool can't grow or shrink, and the time that changes wait for a backup."
+  description = "Thresholds: the age of the oldest task that waits for a worker, a coordinator's free disk, the life left to its certificates, the part of their memory limit that jobs take, the time in which a pool can't grow or shrink, and the time that changes wait for a backup."
 
   validation {
     condition     = alltrue([for threshold in values(var.alarms) : threshold > 0])

@@ -7,6 +7,7 @@ mod dispatch;
 mod failover;
 mod grid_start;
 mod latency;
+mod memory;
 mod million;
 pub mod peers;
 mod pool_decision;
@@ -37,7 +38,8 @@ pub struct Measurement {
 }
 
 /// Measurements that run only on request, since they are long or need other programs, by the start of their figures' names.
-pub const ON_REQUEST: [(&str, &[Measurement]); 4] = [
+pub const ON_REQUEST: [(&str, &[Measurement]); 5] = [
+    ("capped", &[Measurement { bars: &[memory::PEAK], measure: memory::capped }]),
     ("peers", &peers::MEASUREMENTS),
     ("scaling", &[Measurement { bars: &scaling::BARS, measure: scaling::measure }]),
     ("staging", &[Measurement { bars: &staging::BARS, measure: staging::measure }]),
@@ -45,7 +47,7 @@ pub const ON_REQUEST: [(&str, &[Measurement]); 4] = [
 ];
 
 /// The measurements that run by default.
-pub const MEASUREMENTS: [Measurement; 14] = [
+pub const MEASUREMENTS: [Measurement; 15] = [
     Measurement { bars: &[spawn::RATIO, spawn::SANDBOXED], measure: spawn::measure },
     Measurement { bars: &dispatch::BARS, measure: || without_workers(dispatch::measure) },
     Measurement { bars: &[waiting::RATIO], measure: || without_workers(waiting::measure) },
@@ -53,6 +55,7 @@ pub const MEASUREMENTS: [Measurement; 14] = [
     Measurement { bars: &latency::BARS, measure: latency::measure },
     Measurement { bars: &array::BARS, measure: || without_workers(array::measure) },
     Measurement { bars: &million::BARS, measure: || without_workers(million::measure) },
+    Measurement { bars: &[memory::FINISHED], measure: || without_workers(memory::finished) },
     Measurement { bars: &sessions::BARS, measure: || without_workers(sessions::measure) },
     Measurement { bars: &reads::BARS, measure: || without_workers(reads::measure) },
     Measurement { bars: &command_line::BARS, measure: command_line::measure },

@@ -14,4 +14,4 @@ mod worker;
 
 pub use clients::Jobs;
 pub use fleet::{Fleet, Snapshot};
-pub use grid::{Loaded, carry};
+pub use grid::{Loaded, carry, carry_within};

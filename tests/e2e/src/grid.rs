@@ -42,11 +42,20 @@ pub struct Options {
     pub port_base: Option<u16>,
     /// `--sandbox`; [`Grid::start_sandboxed`] sets it.
     pub sandbox: bool,
+    /// The coordinators' `memory_mib`. The default admits the largest arrays on any machine.
+    pub coordinator_memory_mib: u64,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { workers: 2, cpus: 2, default_state: false, port_base: None, sandbox: false }
+        Self {
+            workers: 2,
+            cpus: 2,
+            default_state: false,
+            port_base: None,
+            sandbox: false,
+            coordinator_memory_mib: 64 << 10,
+        }
     }
 }
 
@@ -124,6 +133,7 @@ impl Grid {
     pub fn dev(&self, verb: &str, arguments: &[&str]) -> Finished {
         let mut command = self.bare_command();
         command.arg("dev").args((!verb.is_empty()).then_some(verb)).args(arguments);
+        command.env("MILLGRID_COORDINATOR_MEMORY_MIB", self.options.coordinator_memory_mib.to_string());
         if !self.options.default_state {
             command.arg("--state").arg(&self.state);
         }

@@ -173,6 +173,7 @@ impl Marks {
             marks: self.own.iter().map(said).collect(),
             held_segments,
             newest_rules: settings.newest_rules,
+            memory_bytes: settings.memory_bytes,
             // The server fills these fields in.
             culprits: Vec::new(),
             wall_ms: context.own_wall_ms(),

@@ -1,6 +1,6 @@
 //! Jobs that move to the history, and rules that rise.
 
-use coordinator_core::{Core, Effect, Input};
+use coordinator_core::{Core, Effect, Input, Settings};
 use proto::{
     internal::{call_request::Request, call_response::Response},
     v1::{self, GetJobRequest, ListJobsRequest, ListTasksRequest, ReadLogsRequest, WatchJobsRequest},
@@ -208,4 +208,39 @@ fn halt(outputs: Vec<Effect>) -> Option<String> {
         Effect::Halt { reason } => Some(reason),
         _ => None,
     })
+}
+
+/// Restarts a follower with this much memory, and returns the memory that the log has recorded then.
+fn resize(grid: &mut Grid, member: u64, memory_bytes: u64) -> u64 {
+    let settings = Settings { memory_bytes, ..settings(member, scheduler::NEWEST_RULES) };
+    let core = &mut grid.cores[member as usize - 1];
+    *core = Core::new(settings, core.applied_index(), core.state().clone());
+    grid.settle();
+    grid.state().voter_memory_bytes()
+}
+
+#[test]
+fn the_memory_limit_follows_the_smallest_voter() {
+    let mut grid = Grid::new(NEWEST);
+    assert_eq!(resize(&mut grid, 2, 4 << 30), 4 << 30);
+    assert_eq!(resize(&mut grid, 3, 1 << 30), 1 << 30);
+    grid.tell(0, Input::Members { voters: vec![1, 2, 3, 4], leaving: Vec::new() });
+    assert_eq!(resize(&mut grid, 3, 8 << 30), 1 << 30, "the fourth voter has not reported");
+    grid.tell(0, Input::Members { voters: vec![1, 2, 3], leaving: Vec::new() });
+    grid.settle();
+    assert_eq!(grid.state().voter_memory_bytes(), 4 << 30);
+    assert_eq!(resize(&mut Grid::new([8; 3]), 2, 1 << 30), 0);
+}
+
+#[test]
+fn last_finds_a_large_array_in_the_history() {
+    let mut grid = Grid::new(NEWEST);
+    resize(&mut grid, 2, 1 << 30);
+    grid.keep_nothing();
+    let array = Some(v1::TaskArray { ranges: vec![v1::IndexRange { first: 0, last: 1_000, step: 1 }], rows: None });
+    grid.ask(sample::submit("a", v1::JobSpec { array, ..sample::job() })).unwrap();
+    grid.ask(sample::cancel(1)).unwrap();
+    assert!(grid.state().gone(1).is_some());
+    let last = grid.ask(Request::GetJob(GetJobRequest { job_id: 0, last: true }));
+    assert!(matches!(&last, Ok(Response::Job(job)) if job.id == 1), "{last:?}");
 }

@@ -43,8 +43,7 @@ impl Step<'_> {
 
     pub(super) fn grant_run(&mut self, run: &GrantRun) -> u32 {
         let Some(range) = &run.tasks else { return 0 };
-        let held_up =
-            |job: &Job| job.terms.ask.has_outputs && self.state.too_many_unpublished(&job.terms.owner).is_some();
+        let held_up = |job: &Job| job.terms.ask.has_outputs && self.state.holds_up_outputs(&job.terms.owner);
         if self.state.jobs.get(run.job_id).is_none_or(|job| !job.startable() || held_up(job)) {
             return 0;
         }

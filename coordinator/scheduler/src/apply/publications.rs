@@ -81,7 +81,8 @@ impl Step<'_> {
         }
         let published = Published { attempt: key.attempt, manifest, etags: etags.to_vec() };
         let extra = job.extra_mut();
-        let replaced = extra.outputs.insert(key.ordinal, Arc::new(published));
+        let replaced = extra.outputs.get(key.ordinal);
+        extra.outputs.insert(key.ordinal, published);
         let was_reused = replaced.is_some_and(|replaced| replaced.manifest.reused_job_id != 0);
         extra.reused_tasks = extra.reused_tasks.saturating_sub(was_reused.into()) + u32::from(reused != 0);
         extra.reused_job_id = if extra.reused_tasks == 0 { 0 } else { extra.reused_job_id.max(reused) };
@@ -109,7 +110,7 @@ impl Step<'_> {
 
 /// Replaces the keys that a task has published, and counts those that other tasks of its job have published too.
 fn compare_keys(extra: &mut Extra, ordinal: u32, manifest: &Manifest, counts_overwrites: bool) {
-    let withdrawn = extra.outputs.get(&ordinal).map_or(0, |former| extra.keys.remove(ordinal, &former.manifest));
+    let withdrawn = extra.outputs.get(ordinal).map_or(0, |former| extra.keys.remove(ordinal, &former.manifest));
     let others = extra.keys.insert(ordinal, manifest);
     if counts_overwrites {
         extra.overwritten_outputs = extra.overwritten_outputs.saturating_sub(withdrawn) + others.len() as u64;

@@ -18,9 +18,10 @@ impl State {
         self.jobs.removed()
     }
 
-    /// Owners whose newest job was removed. `last` goes on meaning that job, so that a repeated `job rm last` hits no other.
+    /// Owners whose newest job was removed or is in the history. `last` goes on meaning that job, so that a repeated
+    /// `job rm last` hits no other.
     pub(crate) fn removed_newest(&self) -> impl Iterator<Item = (&Arc<str>, &u64)> {
-        self.indexes.newest.iter().filter(|(_, job)| self.was_removed(**job))
+        self.indexes.newest.iter().filter(|(_, job)| self.jobs.remains(**job).is_some())
     }
 
     pub(crate) fn admit_remove(&self, remove: &RemoveJob) -> Result<(), Rejection> {
@@ -52,7 +53,7 @@ impl Step<'_> {
         let State { rules, jobs, history, .. } = &mut *self.state;
         match jobs.get(id) {
             Some(job) => {
-                history.void(id);
+                history.void(id, job);
                 history.set_free(*rules, id, job, false);
                 let terms = Arc::clone(&job.terms);
                 self.leave(id, Cut::NOWHERE);

@@ -55,7 +55,7 @@ impl State {
                 Phase::Leased(_) | Phase::Pending | Phase::Backoff { .. } | Phase::Ended(_) => {}
             }
         }
-        let outputs = job.extra.as_deref().and_then(|extra| extra.outputs.get(&key.ordinal));
+        let outputs = job.extra.as_deref().and_then(|extra| extra.outputs.get(key.ordinal));
         if outputs.is_some_and(|published| published.attempt == key.attempt) {
             return Verdict::Published;
         }

@@ -69,7 +69,7 @@ impl State {
             return Err(Rejection::conflict("AT_MOST_ONCE", message).hint("submit it as a new job"));
         }
         if self.has(Feature::OwnerShares) {
-            self.admit_share(&job.terms.owner, Holdings { tasks: count, ..Holdings::default() })?;
+            self.admit_share(&job.terms.owner, Holdings::of_tasks(count, job.terms.ask.has_outputs))?;
         } else if self.indexes.owners.all.tasks + count > limits::UNENDED_TASKS {
             return Err(Rejection::exhausted("TOO_MANY_TASKS", "ranges", "the grid is full").hint("retry it later"));
         }

@@ -93,7 +93,9 @@ impl Step<'_> {
                 }
             }
         }
+        indexes.release_settings(&job.terms);
         job.terms = indexes.intern(terms);
+        indexes.use_settings(&job.terms);
         indexes.note_replaced_terms();
         for (ordinal, memory_mib) in grown {
             indexes.set_grown(id, job, ordinal, memory_mib, true);

@@ -18,6 +18,7 @@ use crate::{
         Array, Asked, Counts, Edge, Extra, Indexed, Job, JobSettings, Moment, Runs, TaskPhase, Tasks, Text, backoff_of,
     },
     limits,
+    memory::footprint,
     owners::{self, Holdings},
     queue::DEFAULT,
 };
@@ -55,6 +56,7 @@ impl State {
             return Err(Rejection::exhausted("TOO_MANY_JOBS", "specs", message));
         }
         let (mut tasks, mut spec_bytes, mut job_bytes) = (0, 0, 0);
+        let (mut output_tasks, mut memory_bytes) = (0, 0);
         let mut by_queue: BTreeMap<&str, u64> = BTreeMap::new();
         let mut sizes = Vec::with_capacity(count);
         for job in jobs {
@@ -64,10 +66,16 @@ impl State {
             tasks += tasks_of_job;
             spec_bytes += job.spec.len() as u64;
             job_bytes += owners::bytes_asked(job);
+            output_tasks += if job.has_outputs { tasks_of_job } else { 0 };
+            memory_bytes += footprint::of_submission(job);
             *by_queue.entry(queue_of(job)).or_default() += tasks_of_job;
         }
         if self.has(Feature::OwnerShares) {
-            self.admit_share(owner, Holdings { jobs: count as u64, tasks, job_bytes, ..Holdings::default() })?;
+            let jobs = count as u64;
+            self.admit_share(
+                owner,
+                Holdings { jobs, tasks, job_bytes, output_tasks, memory_bytes, ..Holdings::default() },
+            )?;
         } else {
             self.admit_sums(tasks, spec_bytes)?;
         }

@@ -89,9 +89,9 @@ fn remarks_on_outputs(id: u64, job: &Job) -> String {
         let count = extra.overwritten_outputs;
         remarks += &format!("; tasks {one} and {other} published the same key (overwritten outputs: {count})");
     }
-    let mut outputs = extra.outputs.iter().take(MAX_SCANNED_OUTPUTS);
+    let mut outputs = extra.outputs.iter_from(0).take(MAX_SCANNED_OUTPUTS);
     if let Some((ordinal, run)) = outputs.find(|(_, published)| !published.manifest.not_reused.is_empty()) {
-        remarks += &format!("; task {} was not reused: {}", name(*ordinal), run.manifest.not_reused);
+        remarks += &format!("; task {} was not reused: {}", name(ordinal), run.manifest.not_reused);
     }
     remarks
 }

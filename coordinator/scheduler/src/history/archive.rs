@@ -7,14 +7,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use imbl::OrdMap;
-use proto::internal::{HistoryHeader, HistoryPiece, StateTasks, history_piece::Piece, state_tasks};
+use proto::internal::{HistoryHeader, HistoryPiece, StateTasks, history_piece::Piece};
 
 use crate::{
     Malformed, State,
-    job::{Chunk, Job, Jobs, Published, Tombstone},
+    job::{Chunk, Job, Jobs, Outputs, Tombstone},
     limits,
-    snapshot::{read_chunk, read_job, read_published, read_terms},
+    memory::footprint,
+    snapshot::{add_chunk, read_chunk, read_job, read_published, read_terms},
 };
 
 /// The part of a job to read from the history.
@@ -31,6 +31,8 @@ pub enum Detail {
 pub struct Archive {
     number: u32,
     bytes: usize,
+    /// The memory of the jobs' settings.
+    settings_bytes: u64,
     /// Jobs that begin in it, whole or in part.
     jobs: BTreeMap<u64, Arc<Job>>,
     /// The continuation of the job that an earlier segment began.
@@ -39,14 +41,14 @@ pub struct Archive {
 
 #[derive(Debug, Clone, Default)]
 struct More {
-    chunks: Vec<state_tasks::Chunk>,
-    outputs: OrdMap<u32, Arc<Published>>,
+    chunks: Vec<(u32, Arc<Chunk>)>,
+    outputs: Outputs,
 }
 
 impl Archive {
     /// Decodes a segment. The caller must have verified its checksum.
     pub fn read(number: u32, data: &Bytes) -> Result<Self, Malformed> {
-        let mut archive = Self { number, bytes: data.len(), jobs: BTreeMap::new(), more: None };
+        let mut archive = Self { number, bytes: data.len(), settings_bytes: 0, jobs: BTreeMap::new(), more: None };
         let mut rest = data.clone();
         let mut headed = false;
         while !rest.is_empty() {
@@ -63,6 +65,7 @@ impl Archive {
                     let jobs = piece.jobs.unwrap_or_default();
                     let terms = jobs.terms.iter().map(|terms| Ok(Arc::new(read_terms(terms)?)));
                     let terms = terms.collect::<Result<Vec<_>, Malformed>>()?;
+                    archive.settings_bytes += terms.iter().map(|terms| footprint::of_settings(terms)).sum::<u64>();
                     for (id, job) in piece.ids.into_iter().zip(jobs.jobs) {
                         let terms = terms.get(job.terms as usize).ok_or(Malformed("a job without terms"))?.clone();
                         archive.jobs.insert(id, Arc::new(read_job(job, terms)?));
@@ -75,14 +78,18 @@ impl Archive {
     }
 
     fn tasks(&mut self, piece: StateTasks) -> Result<(), Malformed> {
-        let outputs = piece.outputs.into_iter().map(read_published).collect::<Result<OrdMap<_, _>, Malformed>>()?;
+        let mut more = More::default();
+        for chunk in piece.chunks {
+            more.chunks.push((chunk.number, Arc::new(read_chunk(chunk)?)));
+        }
+        for output in piece.outputs {
+            let (ordinal, published) = read_published(output)?;
+            more.outputs.insert(ordinal, published);
+        }
         match self.jobs.get_mut(&piece.job) {
-            Some(job) => {
-                let job = Arc::make_mut(job);
-                extend(job, piece.chunks, outputs)
-            }
+            Some(job) => more.add_to(Arc::make_mut(job)),
             None if self.more.is_none() => {
-                self.more = Some((piece.job, More { chunks: piece.chunks, outputs }));
+                self.more = Some((piece.job, more));
                 Ok(())
             }
             None => Err(Malformed("tasks without a job")),
@@ -96,22 +103,23 @@ impl Archive {
 
     /// The archive's approximate size in memory.
     pub fn bytes(&self) -> usize {
-        4 * self.bytes
+        let jobs: u64 = self.jobs.values().map(|job| footprint::of_job(job)).sum();
+        let continued = if self.more.is_some() { self.bytes + self.bytes / 4 } else { 0 };
+        (self.settings_bytes + jobs) as usize + continued
     }
 }
 
-fn extend(
-    job: &mut Job,
-    chunks: Vec<state_tasks::Chunk>,
-    outputs: OrdMap<u32, Arc<Published>>,
-) -> Result<(), Malformed> {
-    let count = job.tasks.count();
-    let chunks = chunks.into_iter().map(|chunk| Ok((chunk.number, Arc::new(read_chunk(chunk, count)?))));
-    job.tasks.extend(chunks.collect::<Result<OrdMap<u32, Arc<Chunk>>, Malformed>>()?);
-    if !outputs.is_empty() {
-        job.extra_mut().outputs.extend(outputs);
+impl More {
+    /// Adds the tasks to their job. They stay shared, so that many reads of one job take its memory once.
+    fn add_to(&self, job: &mut Job) -> Result<(), Malformed> {
+        for (number, chunk) in &self.chunks {
+            add_chunk(&mut job.tasks, *number, chunk.clone())?;
+        }
+        if !self.outputs.is_empty() {
+            job.extra_mut().outputs.extend(&self.outputs);
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 impl State {
@@ -126,7 +134,7 @@ impl State {
         let part = self.history.part.filter(|part| part.first_segment <= number);
         let jobs: Vec<u64> = written.map(|(id, _)| *id).chain(part.map(|part| part.job)).collect();
         for id in jobs {
-            self.history.void(id);
+            self.history.void(id, self.jobs.get(id).expect("a job that was written is there"));
             self.weigh_for_history(id);
         }
         let segment = &mut self.history.segments[number as usize - 1];
@@ -194,7 +202,7 @@ impl State {
         let mut found = 0;
         for more in archives.iter().filter(|more| numbers.contains(&more.number)) {
             let Some((_, more)) = more.more.as_ref().filter(|(of, _)| *of == id) else { continue };
-            extend(&mut whole, more.chunks.clone(), more.outputs.clone())?;
+            more.add_to(&mut whole)?;
             found += 1;
         }
         Ok((found == gone.segments - 1).then(|| Arc::new(whole)))

@@ -57,6 +57,7 @@ impl Step<'_> {
         let State { rules, jobs, history, .. } = &mut *self.state;
         let job = jobs.get(id).expect("what is due is there");
         history.set_free(*rules, id, job, false);
+        history.written_bytes += job.indexed.footprint;
         writer.job(id, job);
         Some(Part { job: id, first_segment: number, next: Next::Chunk(0) })
     }
@@ -120,14 +121,14 @@ impl Writer {
         let mut whole = false;
         if let Next::Output(from) = part.next {
             whole = true;
-            let outputs = job.extra.as_deref().into_iter().flat_map(|extra| extra.outputs.range(from..));
+            let outputs = job.extra.as_deref().into_iter().flat_map(|extra| extra.outputs.iter_from(from));
             for (ordinal, published) in outputs {
                 if self.bytes >= limits::SEGMENT_BYTES {
-                    part.next = Next::Output(*ordinal);
+                    part.next = Next::Output(ordinal);
                     whole = false;
                     break;
                 }
-                let output = published_of(*ordinal, published);
+                let output = published_of(ordinal, published);
                 self.bytes += output.encoded_len() + 4;
                 piece.outputs.push(output);
             }

@@ -31,7 +31,7 @@ impl Step<'_> {
         let leaving: Vec<(u64, Cut)> = held.map(|(id, cut)| (*id, *cut)).collect();
         let mut count = 0;
         for (id, cut) in leaving {
-            self.state.history.cuts.remove(&id);
+            self.state.history.void(id, self.state.jobs.get(id).expect("a job that was written is there"));
             if self.state.is_bound(id) {
                 // A task-by-task dependent was submitted after the job was written.
                 self.state.weigh_for_history(id);

@@ -103,6 +103,10 @@ impl AttemptRecords {
             depth = self.head(before).0.depth + 1;
         }
         self.write(position, before, depth, base_ms, fact);
+        if self.newest.len() == 1 {
+            // A single task rarely has another attempt. This copies, since shrinking by half or less keeps the allocation.
+            self.entries = self.entries.as_slice().into();
+        }
     }
 
     /// Drops all but the newest attempts of each task.

@@ -22,6 +22,10 @@ pub(crate) struct Jobs {
     removed: u64,
     /// Numbers that no job ever had, ascending: the first, and how many.
     unused: Vec<(u64, u64)>,
+    /// Derived: the sum of [`Shard::tombstone_bytes`].
+    tombstone_bytes: u64,
+    /// Jobs whose footprint may be out of date; empty between commands.
+    changed: Vec<u64>,
 }
 
 /// The outcome and location of a job that is in the history, or was removed.
@@ -65,6 +69,12 @@ struct Run {
 }
 
 impl Shard {
+    /// The memory of the runs, and of the slots that stay until the shard's last job has left.
+    fn tombstone_bytes(&self) -> u64 {
+        let slots = if self.jobs.is_empty() { 0 } else { 8 * SHARD };
+        if self.gone.is_empty() { 0 } else { (80 + 28 * self.gone.len() + slots) as u64 }
+    }
+
     fn gone(&self, position: usize) -> Option<Tombstone> {
         let behind = self.gone.partition_point(|run| usize::from(run.first) <= position);
         let run = self.gone.get(behind.checked_sub(1)?)?;
@@ -97,6 +107,7 @@ impl Shard {
         let left: usize = self.gone.iter().map(|run| usize::from(run.count)).sum();
         if left == SHARD {
             self.jobs = Vec::new();
+            self.gone.shrink_to_fit();
         }
     }
 }
@@ -142,6 +153,29 @@ impl Jobs {
     }
 
     pub fn get_mut(&mut self, id: u64) -> Option<&mut Job> {
+        if self.changed.last() != Some(&id) {
+            self.changed.push(id);
+        }
+        self.unshare(id)
+    }
+
+    /// Takes a job off the list of those that were added or borrowed mutably.
+    pub fn pop_changed(&mut self) -> Option<(u64, &mut Job)> {
+        while let Some(id) = self.changed.pop() {
+            if self.get(id).is_some() {
+                return Some((id, self.unshare(id)?));
+            }
+        }
+        self.changed.shrink_to(SHARD);
+        None
+    }
+
+    /// The memory that remains of the jobs that have left.
+    pub fn tombstone_bytes(&self) -> u64 {
+        self.tombstone_bytes
+    }
+
+    fn unshare(&mut self, id: u64) -> Option<&mut Job> {
         let (shard, position) = self.place_of(id)?;
         let shard = Arc::make_mut(self.shards.get_mut(shard)?);
         shard.jobs.get_mut(position)?.as_mut().map(Arc::make_mut)
@@ -163,6 +197,7 @@ impl Jobs {
         self.next_shard().jobs.push(Some(Arc::new(job)));
         self.len += 1;
         self.here += 1;
+        self.changed.push(self.len);
         self.len
     }
 
@@ -171,8 +206,10 @@ impl Jobs {
         for _ in 0..count {
             let position = self.len as usize % SHARD;
             let shard = self.next_shard();
+            let before = shard.tombstone_bytes();
             shard.jobs.push(None);
             shard.note_gone(position, gone);
+            self.tombstone_bytes = shard.tombstone_bytes() + self.tombstone_bytes - before;
             self.removed += u64::from(gone.is_removed());
             self.len += 1;
         }
@@ -220,7 +257,9 @@ impl Jobs {
         let (shard, position) = self.place_of(id)?;
         let shard = Arc::make_mut(self.shards.get_mut(shard)?);
         let job = shard.jobs.get_mut(position)?.take()?;
+        self.tombstone_bytes -= shard.tombstone_bytes();
         shard.note_gone(position, gone);
+        self.tombstone_bytes += shard.tombstone_bytes();
         self.here -= 1;
         self.removed += u64::from(gone.is_removed());
         Some(job)
@@ -230,8 +269,10 @@ impl Jobs {
     pub fn remove_from_history(&mut self, id: u64) {
         let (Some(gone), Some((shard, position))) = (self.gone(id), self.place_of(id)) else { return };
         let shard = Arc::make_mut(&mut self.shards[shard]);
+        self.tombstone_bytes -= shard.tombstone_bytes();
         shard.split_run(position);
         shard.note_gone(position, Tombstone { first_segment: 0, segments: 0, ..gone });
+        self.tombstone_bytes += shard.tombstone_bytes();
         self.removed += 1;
     }
 

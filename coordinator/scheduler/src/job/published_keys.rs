@@ -28,6 +28,10 @@ impl PublishedKeys {
         fingerprints(manifest).filter(is_shared).count() as u64
     }
 
+    pub fn footprint(&self) -> u64 {
+        if self.0.is_empty() { 0 } else { 320 + 34 * self.0.len() as u64 }
+    }
+
     fn publisher(&self, key: u64) -> Option<u32> {
         self.0.get_next(&(key, 0)).filter(|(found, _)| *found == key).map(|(_, ordinal)| *ordinal)
     }

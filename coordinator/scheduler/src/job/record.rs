@@ -3,10 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use proto::{
-    image::Digest,
-    v1::{Cause, Manifest},
-};
+use proto::{image::Digest, v1::Cause};
 
 use super::{Fact, NodeEnd};
 use crate::{preemption::Eviction, shape::Shape};
@@ -83,17 +80,8 @@ pub(crate) struct Publication {
     pub assigned: Option<(u64, u64)>,
     /// The fact to record once the outputs are published.
     pub fact: Fact,
-    /// An encoded [`Manifest`].
+    /// An encoded [`proto::v1::Manifest`].
     pub manifest: Bytes,
-}
-
-/// The outputs that an accepted attempt published on S3.
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Published {
-    pub attempt: u32,
-    /// The manifest, without upload ids and parts, which mean nothing any more.
-    pub manifest: Manifest,
-    pub etags: Vec<String>,
 }
 
 impl Record {

@@ -5,10 +5,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use imbl::OrdMap;
-
 use super::{
     attempt_records::{AttemptRecords, Fact},
+    small_map::SmallMap,
     span::Span,
 };
 
@@ -54,7 +53,9 @@ pub(crate) struct Tasks {
     count: u32,
     /// The place of all tasks whose chunk is absent.
     rest: TaskPhase,
-    chunks: OrdMap<u32, Arc<Chunk>>,
+    chunks: SmallMap<Arc<Chunk>>,
+    /// Derived: the bytes of the facts in all chunks.
+    facts_bytes: u64,
     /// Derived: no task below this ordinal is pending.
     low: u32,
 }
@@ -62,7 +63,7 @@ pub(crate) struct Tasks {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Chunk {
     pub planes: [[u64; WORDS]; 3],
-    pub facts: Option<Box<AttemptRecords>>,
+    pub facts: Option<AttemptRecords>,
 }
 
 impl Chunk {
@@ -70,6 +71,10 @@ impl Chunk {
         let code = place as u8;
         let plane = |bit: u8| if code >> bit & 1 == 1 { [u64::MAX; WORDS] } else { [0; WORDS] };
         Self { planes: [plane(0), plane(1), plane(2)], facts: None }
+    }
+
+    fn facts_bytes(&self) -> u64 {
+        self.facts.as_ref().map_or(0, AttemptRecords::bytes)
     }
 
     fn place(&self, position: u32) -> TaskPhase {
@@ -152,7 +157,7 @@ fn masks(from: u32, end: u32) -> impl Iterator<Item = (usize, u64)> {
 
 impl Tasks {
     pub fn new(count: u32, place: TaskPhase) -> Self {
-        Self { count, rest: place, chunks: OrdMap::new(), low: 0 }
+        Self { count, rest: place, chunks: SmallMap::Empty, facts_bytes: 0, low: 0 }
     }
 
     pub fn count(&self) -> u32 {
@@ -168,14 +173,15 @@ impl Tasks {
         self.chunks.range(from..).map(|(number, chunk)| (*number, chunk))
     }
 
-    /// Starts to restore tasks from a snapshot; [`Tasks::extend`] adds the chunks.
+    /// Starts to restore tasks from a snapshot; [`Tasks::insert`] adds the chunks.
     pub fn restore(count: u32, rest: TaskPhase) -> Self {
-        Self { count, rest, chunks: OrdMap::new(), low: 0 }
+        Self { count, rest, chunks: SmallMap::Empty, facts_bytes: 0, low: 0 }
     }
 
-    /// Adds chunks from a snapshot.
-    pub fn extend(&mut self, chunks: OrdMap<u32, Arc<Chunk>>) {
-        self.chunks.extend(chunks);
+    /// Adds a chunk from a snapshot.
+    pub fn insert(&mut self, number: u32, chunk: Arc<Chunk>) {
+        self.facts_bytes += chunk.facts_bytes();
+        self.facts_bytes -= self.chunks.insert(number, chunk).map_or(0, |former| former.facts_bytes());
     }
 
     pub fn place(&self, ordinal: u32) -> TaskPhase {
@@ -419,22 +425,30 @@ impl Tasks {
 
     fn chunk_mut(&mut self, number: u32) -> &mut Chunk {
         let rest = self.rest;
-        Arc::make_mut(self.chunks.entry(number).or_insert_with(|| Arc::new(Chunk::uniform(rest))))
+        Arc::make_mut(self.chunks.get_or_insert_with(number, || Arc::new(Chunk::uniform(rest))))
     }
 
     pub fn append_fact(&mut self, ordinal: u32, base_ms: i64, fact: &Fact) {
         let length = self.length_of(ordinal / CHUNK) as usize;
-        let facts = self.chunk_mut(ordinal / CHUNK).facts.get_or_insert_with(|| Box::new(AttemptRecords::new(length)));
+        let chunk = self.chunk_mut(ordinal / CHUNK);
+        let before = chunk.facts_bytes();
+        let facts = chunk.facts.get_or_insert_with(|| AttemptRecords::new(length));
         facts.append((ordinal % CHUNK) as usize, base_ms, fact);
+        self.facts_bytes = facts.bytes() + self.facts_bytes - before;
     }
 
     /// The bytes that the facts of all attempts take.
     pub fn facts_bytes(&self) -> u64 {
-        self.chunks.values().filter_map(|chunk| chunk.facts.as_deref()).map(AttemptRecords::bytes).sum()
+        self.facts_bytes
+    }
+
+    /// The memory of the chunks and their facts, whose buffers have a quarter to spare.
+    pub fn footprint(&self) -> u64 {
+        self.chunks.footprint() + 168 * self.chunks.len() as u64 + self.facts_bytes + self.facts_bytes / 4
     }
 
     fn facts_at(&self, ordinal: u32) -> Option<&AttemptRecords> {
-        self.chunks.get(&(ordinal / CHUNK))?.facts.as_deref()
+        self.chunks.get(&(ordinal / CHUNK))?.facts.as_ref()
     }
 
     pub fn newest_attempt(&self, ordinal: u32) -> u32 {
@@ -453,7 +467,7 @@ impl Tasks {
     pub fn census(&self) -> [u32; 7] {
         let mut counts = [0; 7];
         let mut present = 0;
-        for (number, chunk) in &self.chunks {
+        for (number, chunk) in self.chunks.range(..) {
             let length = self.length_of(*number);
             present += length;
             for position in 0..length {
@@ -560,7 +574,8 @@ mod tests {
         let mut tasks = Tasks::new(3_000_000, TaskPhase::Pending);
         let span = Span { first: 0, end: 2_999_999, step: 2 };
         assert_eq!(tasks.shift_span(&span, TaskPhase::Pending, TaskPhase::Cancelled), 1_500_000);
-        let distinct: std::collections::BTreeSet<_> = tasks.chunks.values().map(Arc::as_ptr).collect();
+        let distinct: std::collections::BTreeSet<_> =
+            tasks.chunks_from(0).map(|(_, chunk)| Arc::as_ptr(chunk)).collect();
         assert!(distinct.len() <= 2, "{} chunks", distinct.len());
     }
 
@@ -569,14 +584,14 @@ mod tests {
         let mut tasks = Tasks::new(1_000_000, TaskPhase::Pending);
         assert_eq!(tasks.shift(0, 1_000_000, TaskPhase::Pending, TaskPhase::Cancelled), 1_000_000);
         assert_eq!(tasks.shift(0, 1_000_000, TaskPhase::Cancelled, TaskPhase::Pending), 1_000_000);
-        assert!(tasks.chunks.is_empty());
+        assert_eq!(tasks.chunks.len(), 0);
     }
 
     #[test]
     fn whole_chunks_of_one_kind_share_one() {
         let mut tasks = Tasks::new(1_000_000, TaskPhase::Pending);
         assert_eq!(tasks.shift(100, 900_000, TaskPhase::Pending, TaskPhase::Cancelled), 899_900);
-        let whole: Vec<_> = tasks.chunks.iter().filter(|(number, _)| (1..3_515).contains(*number)).collect();
+        let whole: Vec<_> = tasks.chunks.range(..).filter(|(number, _)| (1..3_515).contains(*number)).collect();
         assert!(whole.windows(2).all(|pair| Arc::ptr_eq(pair[0].1, pair[1].1)));
     }
 }

@@ -16,7 +16,7 @@ use proto::{
 use super::{
     Malformed,
     history::{NOBODY, read_history},
-    records::{hash_of, read_chunk, read_job, read_published, read_record, read_terms},
+    records::{add_chunk, hash_of, read_chunk, read_job, read_published, read_record, read_terms},
 };
 use crate::{
     Feature, GangReservation, NEWEST_RULES, OLDEST_RULES, State,
@@ -67,8 +67,8 @@ impl State {
 
 pub(super) struct Reader {
     pub(super) state: State,
-    /// Tasks come after their job; so the jobs move into the state at the end.
-    jobs: Vec<(u64, Job)>,
+    /// Tasks come after their job; so the jobs move into the state at the end. Boxes are freed one by one on the way.
+    jobs: Vec<(u64, Box<Job>)>,
     /// Runs of jobs that have left the state: first id, count, outcome and location.
     pub(super) gone: Vec<(u64, u32, Tombstone)>,
     /// The number of runs of `gone` below `next_id`.
@@ -129,6 +129,10 @@ impl Reader {
             return Err(Malformed("a history doesn't go with these rules"));
         }
         state.history = header.history.map(read_history).transpose()?.unwrap_or_default();
+        if header.voter_memory_bytes > 0 && !state.has(Feature::MemoryLimit) {
+            return Err(Malformed("a memory limit doesn't go with these rules"));
+        }
+        state.voter_memory_bytes = header.voter_memory_bytes;
         if header.access.is_some() != (state.has(Feature::AccessControl)) {
             return Err(Malformed("what it says of access doesn't go with these rules"));
         }
@@ -302,7 +306,7 @@ impl Reader {
         for job in piece.jobs {
             let terms = terms.get(job.terms as usize).ok_or(Malformed("a job without terms"))?.clone();
             self.skip_gone();
-            self.jobs.push((self.next_id, read_job(job, terms)?));
+            self.jobs.push((self.next_id, Box::new(read_job(job, terms)?)));
             self.next_id += 1;
         }
         Ok(())
@@ -324,12 +328,9 @@ impl Reader {
         let position = self.jobs.binary_search_by_key(&piece.job, |(id, _)| *id);
         let (_, job) = &mut self.jobs[position.map_err(|_| Malformed("tasks without a job"))?];
         let count = job.tasks.count();
-        let mut chunks = OrdMap::new();
         for chunk in piece.chunks {
-            let number = chunk.number;
-            chunks.insert(number, Arc::new(read_chunk(chunk, count)?));
+            add_chunk(&mut job.tasks, chunk.number, Arc::new(read_chunk(chunk)?))?;
         }
-        job.tasks.extend(chunks);
         for record in piece.records {
             if record.ordinal >= count {
                 return Err(Malformed("a record of no task"));
@@ -385,12 +386,13 @@ impl Reader {
             job.indexed.queued = counts.queued();
             job.indexed.unended = counts.unended();
             job.indexed.publishing = counts.publishing;
-            indexes.count_unended(&job.terms.owner, 0, counts.unended());
+            indexes.count_unended(&job.terms, 0, counts.unended());
             indexes.count_unpublished(&job.terms.owner, 0, counts.publishing);
-            jobs.push(job);
+            jobs.push(*job);
         }
         pass(jobs);
         let ended: Vec<u64> = jobs.iter().filter(|(_, job)| job.ended()).map(|(id, _)| id).collect();
+        self.state.count_footprints();
         for id in ended {
             self.state.weigh_for_history(id);
         }

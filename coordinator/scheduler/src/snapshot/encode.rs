@@ -99,6 +99,7 @@ impl State {
             gang_reservations: self.gang_reservations.iter().map(GangReservation::encode).collect(),
             machines: self.next_machine - 1,
             last_legacy_job: self.last_legacy_job,
+            voter_memory_bytes: self.voter_memory_bytes,
         }
     }
 
@@ -348,7 +349,7 @@ fn extra_of(extra: &Extra) -> state_jobs::Extra {
 fn task_pieces(id: u64, job: &Job) -> impl Iterator<Item = Piece> + '_ {
     let mut chunks = job.tasks.chunks_from(0).map(|(number, chunk)| chunk_of(number, chunk)).peekable();
     let mut records = job.records.iter().peekable();
-    let mut outputs = job.extra.as_deref().into_iter().flat_map(|extra| extra.outputs.iter()).peekable();
+    let mut outputs = job.extra.as_deref().into_iter().flat_map(|extra| extra.outputs.iter_from(0)).peekable();
     std::iter::from_fn(move || {
         let mut piece = StateTasks { job: id, ..StateTasks::default() };
         let mut bytes = 0;
@@ -361,7 +362,7 @@ fn task_pieces(id: u64, job: &Job) -> impl Iterator<Item = Piece> + '_ {
                 bytes += record.encoded_len();
                 piece.records.push(record);
             } else if let Some((ordinal, published)) = outputs.next() {
-                let published = published_of(*ordinal, published);
+                let published = published_of(ordinal, published);
                 bytes += published.encoded_len();
                 piece.outputs.push(published);
             } else {
@@ -380,12 +381,12 @@ pub(crate) fn chunk_of(number: u32, chunk: &Chunk) -> state_tasks::Chunk {
     state_tasks::Chunk { number, planes: chunk.planes.concat(), newest, entries }
 }
 
-pub(crate) fn published_of(ordinal: u32, published: &Published) -> state_tasks::Published {
+pub(crate) fn published_of(ordinal: u32, published: Published) -> state_tasks::Published {
     state_tasks::Published {
         ordinal,
         attempt: published.attempt,
-        manifest: Some(published.manifest.clone()),
-        etags: published.etags.clone(),
+        manifest: Some(published.manifest),
+        etags: published.etags,
     }
 }
 

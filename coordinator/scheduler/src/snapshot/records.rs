@@ -29,9 +29,9 @@ pub(crate) fn read_terms(terms: &JobTerms) -> Result<JobSettings, Malformed> {
 }
 
 /// Decodes a task's published outputs, with its ordinal.
-pub(crate) fn read_published(output: state_tasks::Published) -> Result<(u32, Arc<Published>), Malformed> {
+pub(crate) fn read_published(output: state_tasks::Published) -> Result<(u32, Published), Malformed> {
     let manifest = output.manifest.ok_or(Malformed("outputs without a manifest"))?;
-    Ok((output.ordinal, Arc::new(Published { attempt: output.attempt, manifest, etags: output.etags })))
+    Ok((output.ordinal, Published { attempt: output.attempt, manifest, etags: output.etags }))
 }
 
 pub(crate) fn read_job(job: state_jobs::Job, terms: Arc<JobSettings>) -> Result<Job, Malformed> {
@@ -92,7 +92,7 @@ fn read_extra(extra: state_jobs::Extra) -> Result<Extra, Malformed> {
         blobs: extra.blobs.iter().map(hash_of).collect::<Result<_, Malformed>>()?,
         reason: extra.reason.map(Into::into),
         failures: Failures { groups },
-        outputs: OrdMap::new(),
+        outputs: Default::default(),
         details_bytes: extra.details_bytes,
         stopped_ms: extra.stopped_ms,
         stopped_cause: Cause::try_from(extra.stopped_cause).unwrap_or_default(),
@@ -113,11 +113,19 @@ fn read_extra(extra: state_jobs::Extra) -> Result<Extra, Malformed> {
     })
 }
 
-pub(crate) fn read_chunk(chunk: state_tasks::Chunk, count: u32) -> Result<Chunk, Malformed> {
-    let first = u64::from(chunk.number) * u64::from(crate::job::CHUNK);
-    if first >= u64::from(count) {
+/// Adds a chunk to a job's tasks, unless it doesn't fit their number.
+pub(crate) fn add_chunk(tasks: &mut Tasks, number: u32, chunk: Arc<Chunk>) -> Result<(), Malformed> {
+    if number >= tasks.count().div_ceil(crate::job::CHUNK) {
         return Err(Malformed("a chunk of no tasks"));
     }
+    if chunk.facts.as_ref().is_some_and(|facts| facts.newest.len() != tasks.length_of(number) as usize) {
+        return Err(Malformed("facts that can't be read"));
+    }
+    tasks.insert(number, chunk);
+    Ok(())
+}
+
+pub(crate) fn read_chunk(chunk: state_tasks::Chunk) -> Result<Chunk, Malformed> {
     let words: [u64; 12] = chunk.planes.try_into().map_err(|_| Malformed("a chunk has twelve words"))?;
     let [a, b, c, d, e, f, g, h, i, j, k, l] = words;
     let planes = [[a, b, c, d], [e, f, g, h], [i, j, k, l]];
@@ -128,12 +136,11 @@ pub(crate) fn read_chunk(chunk: state_tasks::Chunk, count: u32) -> Result<Chunk,
     if chunk.newest.is_empty() {
         return Ok(Chunk { planes, facts: None });
     }
-    let length = (u64::from(count) - first).min(u64::from(crate::job::CHUNK)) as usize;
     let facts = AttemptRecords { newest: chunk.newest.into(), entries: chunk.entries.to_vec() };
-    if facts.newest.len() != length || !facts.readable() {
+    if !facts.readable() {
         return Err(Malformed("facts that can't be read"));
     }
-    Ok(Chunk { planes, facts: Some(Box::new(facts)) })
+    Ok(Chunk { planes, facts: Some(facts) })
 }
 
 pub(super) fn read_record(record: state_tasks::Record) -> Result<Record, Malformed> {

@@ -7,7 +7,7 @@ use proto::v1::{self, AttemptKey, Manifest, WorkerState};
 
 use super::{Instruction, SessionView, timestamp};
 use crate::{
-    State,
+    Memory, State,
     blobs::Hash,
     job::Phase,
     licenses::License,
@@ -36,6 +36,8 @@ pub struct Backlog {
     pub evictions: u64,
     /// The CPU time that they lost.
     pub lost_cpu_ms: u64,
+    /// The memory that the work takes.
+    pub memory: Memory,
 }
 
 impl State {
@@ -93,6 +95,7 @@ impl State {
             queued_tasks: loads().map(|load| load.queued).sum(),
             leased_tasks: loads().map(|load| load.running).sum(),
             unpublished_outputs: self.indexes.owners.all.unpublished,
+            memory: self.memory(),
             unsent_ends: self.outbox.waiting(),
             dropped_ends: self.outbox.dropped(),
             evictions: self.queues.values().map(|queue| queue.losses.evictions).sum(),

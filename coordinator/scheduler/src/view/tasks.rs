@@ -80,8 +80,8 @@ impl State {
 
     /// The publication of a task's accepted attempt: its number, the manifest and the ETags.
     pub fn published(&self, job: u64, ordinal: u32) -> Option<(u32, Manifest, Vec<String>)> {
-        let published = self.jobs.get(job)?.extra.as_deref()?.outputs.get(&ordinal)?;
-        Some((published.attempt, published.manifest.clone(), published.etags.clone()))
+        let published = self.jobs.get(job)?.extra.as_deref()?.outputs.get(ordinal)?;
+        Some((published.attempt, published.manifest, published.etags))
     }
 
     /// The location of an attempt's logs; attempt 0 means the latest.
@@ -183,8 +183,8 @@ impl State {
                 task.signal = attempt.signal;
                 task.cause = attempt.cause;
                 task.detail = attempt.detail;
-                let outputs = job.extra.as_deref().and_then(|extra| extra.outputs.get(&ordinal));
-                let outputs = outputs.filter(|outputs| outputs.attempt == fact.attempt);
+                let outputs = job.extra.as_deref().and_then(|extra| extra.outputs.get(ordinal));
+                let outputs = outputs.as_ref().filter(|outputs| outputs.attempt == fact.attempt);
                 if let Some(earlier @ 1..) = outputs.map(|outputs| outputs.manifest.reused_job_id) {
                     task.detail = format!("reused the outputs of task {earlier}.{}", task.index);
                 } else if let Some(why) =

@@ -78,6 +78,7 @@ impl World {
         if self.swapped {
             let pieces: Vec<Bytes> = self.state.encode().collect();
             let swapped = State::decode(pieces.clone()).unwrap();
+            assert_eq!(swapped.memory(), self.state.memory());
             assert_eq!(swapped.encode().collect::<Vec<_>>(), pieces, "{text}: encoding is canonical");
             self.state = swapped;
         }

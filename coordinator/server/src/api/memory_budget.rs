@@ -18,26 +18,42 @@ use tonic::{Code, Status, body};
 
 use crate::api::status;
 
-/// Bytes for all callers together.
+/// Bytes for all callers together, at most.
 const ALL_BYTES: usize = 512 << 20;
+/// The same at least, so that the largest requests fit.
+const LEAST_BYTES: usize = 128 << 20;
 /// The fixed overhead that each request is charged.
 const REQUEST_BYTES: usize = 4 << 10;
 
 /// The accounts of all connected callers.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub struct Accounts {
     known: Arc<Mutex<HashMap<String, Weak<Account>>>>,
     all: Arc<AtomicUsize>,
+    most_bytes: usize,
 }
 
 /// The bytes that are charged to one caller.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Account {
     bytes: AtomicUsize,
     all: Arc<AtomicUsize>,
+    most_bytes: usize,
+}
+
+impl Default for Account {
+    fn default() -> Self {
+        Self { bytes: AtomicUsize::new(0), all: Arc::default(), most_bytes: ALL_BYTES }
+    }
 }
 
 impl Accounts {
+    /// Accounts that share an eighth of the process's memory.
+    pub fn within(memory_bytes: u64) -> Self {
+        let most_bytes = (memory_bytes as usize / 8).clamp(LEAST_BYTES, ALL_BYTES);
+        Self { known: Arc::default(), all: Arc::default(), most_bytes }
+    }
+
     /// The account of a caller, the same for all of its connections.
     pub fn of(&self, name: &str) -> Arc<Account> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
@@ -51,7 +67,8 @@ impl Accounts {
             let open = known.len();
             known.reserve(open);
         }
-        let account = Arc::new(Account { bytes: AtomicUsize::new(0), all: Arc::clone(&self.all) });
+        let account =
+            Arc::new(Account { bytes: AtomicUsize::new(0), all: Arc::clone(&self.all), most_bytes: self.most_bytes });
         known.insert(name.to_owned(), Arc::downgrade(&account));
         account
     }
@@ -61,7 +78,7 @@ impl Account {
     /// Counts bytes that are kept from now on; false when there is no room for them.
     pub fn take(&self, bytes: usize) -> bool {
         let (mine, all) = (self.bytes.load(Ordering::Relaxed), self.all.load(Ordering::Relaxed));
-        if mine + bytes > share(ALL_BYTES, all.saturating_sub(mine)) {
+        if mine + bytes > share(self.most_bytes, all.saturating_sub(mine)) {
             return false;
         }
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -233,7 +250,7 @@ mod tests {
 
     #[test]
     fn closed_accounts_are_forgotten_and_open_ones_cost_a_newcomer_nothing() {
-        let accounts = Accounts::default();
+        let accounts = Accounts::within(u64::MAX);
         (0..10_000).for_each(|number| drop(accounts.of(&format!("gone-{number}"))));
         assert!(accounts.known.lock().expect("nothing panicked").len() < 100);
         let start = std::time::Instant::now();
@@ -244,7 +261,7 @@ mod tests {
 
     #[test]
     fn one_caller_leaves_room_for_the_next_and_has_one_account() {
-        let accounts = Accounts::default();
+        let accounts = Accounts::within(u64::MAX);
         let (eve, same, ann) = (accounts.of("eve"), accounts.of("eve"), accounts.of("ann"));
         assert!(eve.take(ALL_BYTES / 2) && !same.take(1) && ann.take(ALL_BYTES / 4));
         eve.give(ALL_BYTES / 2);

@@ -83,7 +83,7 @@ impl Listeners {
     /// Serves `public` to clients and workers, and the peer port. The HTTP ports are served by the returned value.
     pub fn serve(self, member: Arc<Member>, public: Routes, ending: &Ending) -> io::Result<HttpPorts> {
         let tls = &member.tls;
-        let (most, accounts) = (member.config.max_connections, Accounts::default());
+        let (most, accounts) = (member.config.max_connections, Accounts::within(member.config.memory_bytes));
         let terms = |port, first_bytes| Terms {
             most,
             first_bytes,

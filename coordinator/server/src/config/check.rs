@@ -143,6 +143,11 @@ fn check(keys: Keys) -> Result<Config, Invalid> {
             size @ 1..=65_536 => size << 20,
             size => return Err(word("snapshot_mib", &size.to_string(), "write 1 to 65536")),
         },
+        memory_bytes: match keys.memory_mib {
+            None => crate::memory::available_bytes(),
+            Some(size @ 16..=16_777_216) => size << 20,
+            Some(size) => return Err(word("memory_mib", &size.to_string(), "write 16 to 16777216")),
+        },
         log_entries_kept: keys.log_entries_kept,
         history_pause: pause("history_pause", &keys.history_pause)?,
         event_bus: event_bus(keys.event_bus, service("event_endpoint", keys.event_endpoint)?)?,

@@ -210,6 +210,9 @@ pub struct Keys {
     /// Connections served at one time on each port.
     #[arg(long, value_name = "N", default_value = "20000")]
     pub max_connections: usize,
+    /// Memory that this coordinator may use, in mebibytes [default: that of its machine or cgroup].
+    #[arg(long, value_name = "MIB")]
+    pub memory_mib: Option<u64>,
     /// Applied commands between two snapshots.
     #[arg(long, value_name = "N", default_value = "500000")]
     pub snapshot_commands: u64,

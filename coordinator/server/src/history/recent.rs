@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use scheduler::Archive;
 
-/// The most bytes that are kept.
+/// The most bytes that are kept, unless the latest read needs more.
 const BYTES: usize = 64 << 20;
 
 /// An LRU cache of archives, by segment number.
@@ -15,6 +15,8 @@ pub struct Recent<T = Archive> {
     most_bytes: usize,
     /// A logical clock that rises with each use.
     now: u64,
+    /// Archives that were used after this time are not evicted.
+    pinned_after: u64,
 }
 
 #[derive(Debug)]
@@ -32,7 +34,20 @@ impl<T> Default for Recent<T> {
 
 impl<T> Recent<T> {
     fn of(most_bytes: usize) -> Self {
-        Self { kept: BTreeMap::new(), bytes: 0, most_bytes, now: 0 }
+        Self { kept: BTreeMap::new(), bytes: 0, most_bytes, now: 0, pinned_after: u64::MAX }
+    }
+
+    /// Keeps these archives, and those that are added, until the next call. Each page of a job that is larger than the
+    /// cache would otherwise decode all of the job again, and each of its readers would hold a copy.
+    pub fn pin(&mut self, numbers: impl Iterator<Item = u32>) {
+        self.pinned_after = self.now;
+        numbers.for_each(|number| drop(self.get(number)));
+    }
+
+    /// Undoes [`Self::pin`], and shrinks the cache to its limit.
+    pub fn unpin(&mut self) {
+        self.pinned_after = u64::MAX;
+        self.evict();
     }
 
     /// The archive of this number, if it is here.
@@ -53,8 +68,13 @@ impl<T> Recent<T> {
             self.bytes -= before.bytes;
         }
         self.bytes += bytes;
+        self.evict();
+    }
+
+    fn evict(&mut self) {
         while self.bytes > self.most_bytes {
-            let oldest = self.kept.iter().min_by_key(|(_, kept)| kept.used).map(|(number, _)| *number);
+            let unpinned = self.kept.iter().filter(|(_, kept)| kept.used <= self.pinned_after);
+            let oldest = unpinned.min_by_key(|(_, kept)| kept.used).map(|(number, _)| *number);
             let Some(kept) = oldest.and_then(|oldest| self.kept.remove(&oldest)) else { return };
             self.bytes -= kept.bytes;
         }

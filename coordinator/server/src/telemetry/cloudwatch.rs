@@ -82,6 +82,7 @@ async fn measure(member: &Member, running: &Running, leading: bool) -> Vec<Datum
                 oldest_ms.map_or(0, |at_ms| (now_s - at_ms / 1_000).max(0) as u64),
             ),
             ("PoolStuck", StandardUnit::Seconds, figures.pool_stuck_ms / 1_000),
+            ("StateMemory", StandardUnit::Percent, figures.backlog.memory.percent()),
             ("TasksQueued", StandardUnit::Count, figures.backlog.queued_tasks),
             ("TasksRunning", StandardUnit::Count, figures.backlog.leased_tasks),
         ]);

@@ -71,6 +71,13 @@ const GAUGES: &[(&str, &str, Value)] = &[
         u64::from(member.disk.is_low())
     }),
     ("disk_reserve_held", "1 while the log has its reserve", |member| u64::from(member.disk.reserve_is_held())),
+    ("state_used_bytes", "Memory that jobs and blobs take", |member| member.figures().backlog.memory.used_bytes),
+    ("state_reserved_bytes", "Memory that is reserved for the attempts and outputs of unfinished tasks", |member| {
+        member.figures().backlog.memory.reserved_bytes
+    }),
+    ("state_limit_bytes", "The limit of used and reserved memory together; 0 if there is none", |member| {
+        member.figures().backlog.memory.limit_bytes
+    }),
     ("history_segments", "Segments of the history of ended jobs", |member| member.history.segments()),
     ("history_held", "Segments of the history that are on this disk", |member| member.history.held()),
     ("members", "Members of the cluster", |member| member.members().len() as u64),

@@ -99,7 +99,10 @@ pub fn load(files: &Mutex<SnapshotFiles>, metadata: &SnapshotMetadata) -> Result
 
 /// Decodes a snapshot's content into a state.
 pub fn decode(content: &Bytes) -> Result<State, String> {
-    State::decode(expand(content)?).map_err(|error| error.to_string())
+    let mut damage = Ok(());
+    let state = State::decode(expand(content).map_while(|piece| piece.map_err(|why| damage = Err(why)).ok()));
+    damage?;
+    state.map_err(|error| error.to_string())
 }
 
 /// The content of a snapshot of this state, piece by piece.
@@ -175,23 +178,23 @@ fn compress(piece: &[u8]) -> Vec<u8> {
     framed
 }
 
-fn expand(content: &Bytes) -> Result<Vec<Bytes>, &'static str> {
-    let mut pieces = Vec::new();
+/// Expands one piece at a time, since all together are nearly as large as the state. The caller stops at an error.
+fn expand(content: &Bytes) -> impl Iterator<Item = Result<Bytes, &'static str>> {
     let mut rest = content.clone();
-    while !rest.is_empty() {
-        let length =
-            rest.first_chunk::<4>().map(|bytes| u32::from_le_bytes(*bytes) as usize).ok_or("a piece is cut")?;
-        let end = length.checked_add(4).filter(|end| *end <= rest.len()).ok_or("a piece is cut")?;
-        let compressed = rest.slice(4..end);
-        let size = compressed.first_chunk::<4>().map_or(0, |bytes| u32::from_le_bytes(*bytes) as usize);
-        if size > PIECE_BYTES {
-            return Err("a piece is too large");
-        }
-        let piece = lz4_flex::block::decompress_size_prepended(&compressed).map_err(|_| "a piece can't be expanded")?;
-        pieces.push(piece.into());
-        rest = rest.slice(end..);
+    std::iter::from_fn(move || (!rest.is_empty()).then(|| take_piece(&mut rest)))
+}
+
+fn take_piece(rest: &mut Bytes) -> Result<Bytes, &'static str> {
+    let length = rest.first_chunk::<4>().map(|bytes| u32::from_le_bytes(*bytes) as usize).ok_or("a piece is cut")?;
+    let end = length.checked_add(4).filter(|end| *end <= rest.len()).ok_or("a piece is cut")?;
+    let compressed = rest.slice(4..end);
+    let size = compressed.first_chunk::<4>().map_or(0, |bytes| u32::from_le_bytes(*bytes) as usize);
+    if size > PIECE_BYTES {
+        return Err("a piece is too large");
     }
-    Ok(pieces)
+    let piece = lz4_flex::block::decompress_size_prepended(&compressed).map_err(|_| "a piece can't be expanded")?;
+    *rest = rest.slice(end..);
+    Ok(piece.into())
 }
 
 #[cfg(test)]
@@ -205,8 +208,8 @@ mod tests {
         let pieces = [vec![7u8; 100_000], Vec::new(), b"state".to_vec()];
         let content: Vec<u8> = pieces.iter().flat_map(|piece| compress(piece)).collect();
         assert!(content.len() < 2_000);
-        assert_eq!(expand(&content.clone().into()).unwrap(), pieces.map(Bytes::from));
-        assert!(expand(&Bytes::from(content[..content.len() - 1].to_vec())).is_err());
+        assert_eq!(expand(&content.clone().into()).map(Result::unwrap).collect::<Vec<_>>(), pieces.map(Bytes::from));
+        assert!(expand(&Bytes::from(content[..content.len() - 1].to_vec())).any(|piece| piece.is_err()));
     }
 
     #[test]

@@ -121,7 +121,7 @@ pub async fn submit(clients: &[Jobs], count: u64, batch: u64) -> anyhow::Result<
 }
 
 /// The size of a job's stored spec, in bytes.
-async fn spec_bytes(mut client: Jobs) -> anyhow::Result<f64> {
+pub async fn spec_bytes(mut client: Jobs) -> anyhow::Result<f64> {
     let job = client.get_job(GetJobRequest { job_id: 1, last: false }).await?.into_inner();
     let spec = job.spec.context("a job without a spec")?;
     Ok(prost::Message::encoded_len(&spec) as f64)

@@ -33,7 +33,12 @@ pub struct Loaded {
 impl Loaded {
     /// Starts a grid with this many real workers of two cpus.
     pub fn start(workers: u32) -> anyhow::Result<Self> {
-        let grid = Grid::start(Options { workers, cpus: 2, ..Options::default() });
+        Self::start_with(Options { workers, cpus: 2, ..Options::default() })
+    }
+
+    /// Starts a grid with these options.
+    pub fn start_with(options: Options) -> anyhow::Result<Self> {
+        let grid = Grid::start(options);
         let authority = Authority::read(&grid.state().join("ca"))?;
         let read = |name: &str| std::fs::read_to_string(grid.variable(name)).context("can't read a certificate");
         let (ca, cert, key) = (read("MILLGRID_CA")?, read("MILLGRID_CERT")?, read("MILLGRID_KEY")?);
@@ -119,7 +124,12 @@ impl Loaded {
 /// Runs a measurement within `LIMIT`. An error is printed at once, because dropping the grid compares its replicas,
 /// which may panic before the caller sees the error.
 pub fn carry<T>(measurement: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    let limited = async { timeout(LIMIT, measurement).await.context("it doesn't come to an end")? };
+    carry_within(LIMIT, measurement)
+}
+
+/// Like [`carry`], with another timeout.
+pub fn carry_within<T>(limit: Duration, measurement: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    let limited = async { timeout(limit, measurement).await.context("it doesn't come to an end")? };
     runtime()?.block_on(limited).inspect_err(|error| eprintln!("error: {error:#}"))
 }
 

@@ -1,7 +1,7 @@
 //! One simulated worker: it holds a session as an agent does, and ends every task at once without starting anything.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -11,9 +11,10 @@ use std::{
 
 use anyhow::Context;
 use proto::v1::{
-    Acknowledged, AttemptKey, Capacity, Cause, CoordinatorMessage, Ended, Instructions, LogData, OpenSession, Renew,
-    Report, ReportItem, SessionOpened, WorkerMessage, acknowledged::Outcome, coordinator_message, open_session,
-    report_item, worker_message, worker_session_service_client::WorkerSessionServiceClient,
+    Acknowledged, AttemptKey, Capacity, Cause, CoordinatorMessage, Ended, Instructions, LogData, Manifest,
+    ManifestEntry, OpenSession, Published, Renew, Report, ReportItem, SessionOpened, WorkerMessage,
+    acknowledged::Outcome, coordinator_message, open_session, report_item, worker_message,
+    worker_session_service_client::WorkerSessionServiceClient,
 };
 use tokio::{
     sync::mpsc,
@@ -42,7 +43,7 @@ pub struct Tally {
     pub streams: AtomicU64,
     /// Tasks granted.
     pub granted: AtomicU64,
-    /// Ends that were acknowledged and accepted.
+    /// Ends and publications that were acknowledged and accepted.
     pub accepted: AtomicU64,
     /// Ends that were acknowledged but fenced, because the session no longer held the attempt.
     pub fenced: AtomicU64,
@@ -80,6 +81,8 @@ pub struct Worker {
     acknowledged: u64,
     /// Ends that are not acknowledged yet, in order.
     unacknowledged: VecDeque<ReportItem>,
+    /// The jobs whose tasks report an output.
+    with_outputs: BTreeSet<u64>,
     nonce: u64,
     /// The epoch in which that nonce was sent, and the last one that this worker was counted in.
     sent_epoch: u64,
@@ -108,6 +111,7 @@ impl Worker {
             instructions_index: 0,
             acknowledged: 0,
             unacknowledged: VecDeque::new(),
+            with_outputs: BTreeSet::new(),
             nonce: 0,
             sent_epoch: 0,
             counted_epoch: 0,
@@ -287,11 +291,19 @@ impl Worker {
         self.instructions_index = self.instructions_index.max(instructions.index);
         let known = self.unacknowledged.len();
         let now_ms = now_ms();
+        let jobs =
+            instructions.jobs.iter().filter(|job| job.spec.as_ref().is_some_and(|spec| !spec.outputs.is_empty()));
+        self.with_outputs.extend(jobs.map(|job| job.job_id));
         for key in instructions.grants.iter().filter_map(|grant| grant.attempt) {
-            self.unacknowledged.push_back(ended(key, now_ms));
+            let manifest = self.with_outputs.contains(&key.job_id).then(|| one_output(key.ordinal));
+            self.unacknowledged.push_back(ended(key, now_ms, manifest));
         }
         // Orders to kill are ignored: every task ends at once.
         self.settings.tally.granted.fetch_add((self.unacknowledged.len() - known) as u64, Ordering::Relaxed);
+        for publish in instructions.publications {
+            let item = report_item::Item::Published(Published { etags: vec![format!("{now_ms:032x}-1")] });
+            self.unacknowledged.push_back(ReportItem { attempt: publish.attempt, item: Some(item) });
+        }
         self.send_from(known, up);
     }
 
@@ -334,7 +346,7 @@ fn message(message: worker_message::Message) -> WorkerMessage {
 }
 
 /// A success that took no time.
-fn ended(attempt: AttemptKey, now_ms: i64) -> ReportItem {
+fn ended(attempt: AttemptKey, now_ms: i64, manifest: Option<Manifest>) -> ReportItem {
     let ended = Ended {
         cause: Cause::ExitCode as i32,
         start_time_ms: now_ms,
@@ -342,9 +354,24 @@ fn ended(attempt: AttemptKey, now_ms: i64) -> ReportItem {
         run_ms: 1,
         cpu_ms: 1,
         max_memory_kib: 1_000,
+        manifest,
         ..Ended::default()
     };
     ReportItem { attempt: Some(attempt), item: Some(report_item::Item::Ended(ended)) }
+}
+
+/// The manifest of an object that is never uploaded.
+fn one_output(ordinal: u32) -> Manifest {
+    let entry = ManifestEntry {
+        bucket: "dev".to_owned(),
+        key: format!("results/{ordinal}/out.csv"),
+        path: "out.csv".to_owned(),
+        size: 1 << 20,
+        checksum: !ordinal,
+        upload_id: format!("{ordinal:064x}"),
+        part_etags: vec![format!("{ordinal:032x}")],
+    };
+    Manifest { entries: vec![entry], entry_count: 1, ..Manifest::default() }
 }
 
 fn now_ms() -> i64 {

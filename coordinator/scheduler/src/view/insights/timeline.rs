@@ -161,7 +161,7 @@ impl Scan<'_> {
             if self.looks >= limits::INSIGHT_SCAN {
                 return false;
             }
-            let Some(facts) = chunk.facts.as_deref() else {
+            let Some(facts) = chunk.facts.as_ref() else {
                 self.looks += 1;
                 continue;
             };

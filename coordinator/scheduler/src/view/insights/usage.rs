@@ -16,7 +16,7 @@ impl State {
     pub fn job_usage(&self, id: u64, now_ms: i64) -> Option<JobUsage> {
         let (job, (requested, time_limit_ms)) = (self.jobs.get(id)?, self.needs(id)?);
         let (mut ordinals, mut seconds, mut cpus, mut memory_mib) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-        let mut chunks = job.tasks.chunks_from(0).filter_map(|(number, chunk)| Some((number, chunk.facts.as_deref()?)));
+        let mut chunks = job.tasks.chunks_from(0).filter_map(|(number, chunk)| Some((number, chunk.facts.as_ref()?)));
         for (number, facts) in chunks.by_ref().take(limits::INSIGHT_SCAN / CHUNK as usize) {
             for position in 0..facts.newest.len() {
                 let Some(fact) = facts.newest(position, job.created_ms) else { continue };

@@ -95,6 +95,7 @@ pub(super) fn start(
         None => settings.election.replace_ticks(),
     };
     settings.trailing.entries = config.log_entries_kept;
+    settings.trailing.bytes = settings.trailing.bytes.min(config.memory_bytes / 64);
     settings.log = Some(Arc::new(|level, line| match level {
         LogLevel::Info => tracing::debug!(target: "raft", "{line}"),
         LogLevel::Warning => warn!(target: "raft", "{line}"),
@@ -111,6 +112,7 @@ pub(super) fn start(
     core_settings.snapshot_commands = config.snapshot_commands;
     core_settings.snapshot_bytes = config.snapshot_bytes;
     core_settings.newest_rules = config.newest_rules;
+    core_settings.memory_bytes = config.memory_bytes;
     core_settings.sends_ends = config.sends_ends();
     core_settings.cut_pause_ms = config.history_pause.as_millis() as u64;
     core_settings.grid_prefix = config.grid_prefix.clone();

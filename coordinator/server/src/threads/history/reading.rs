@@ -3,9 +3,10 @@
 use std::{
     sync::{
         Arc,
-        mpsc::{Receiver, Sender, channel},
+        mpsc::{Receiver, RecvTimeoutError, Sender, channel},
     },
     thread::JoinHandle,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -19,6 +20,9 @@ use crate::{
     history::{Expected, Recent},
     threads::inbox::Archives,
 };
+
+/// The time without a read after which the cache shrinks to its limit.
+const IDLE: Duration = Duration::from_secs(10);
 
 /// A message to the thread.
 pub enum Message {
@@ -51,11 +55,12 @@ pub fn start(parts: Parts, keeper: Sender<writer::Message>) -> std::io::Result<(
     let (sender, inbox): (_, Receiver<Message>) = channel();
     let mut thread = Thread { parts, keeper, myself: sender.clone(), recent: Recent::default() };
     let handle = super::super::spawn("archives", move || {
-        for message in inbox {
-            match message {
-                Message::Read { asker, segments } => thread.read(asker, &segments),
-                Message::Fetched { reading, fetched } => thread.fetched(reading, fetched),
-                Message::Stop => return,
+        loop {
+            match inbox.recv_timeout(IDLE) {
+                Ok(Message::Read { asker, segments }) => thread.read(asker, &segments),
+                Ok(Message::Fetched { reading, fetched }) => thread.fetched(reading, fetched),
+                Err(RecvTimeoutError::Timeout) => thread.recent.unpin(),
+                Ok(Message::Stop) | Err(RecvTimeoutError::Disconnected) => return,
             }
         }
     })?;
@@ -73,6 +78,7 @@ struct Thread {
 impl Thread {
     fn read(&mut self, asker: Asker, segments: &[(u32, Segment)]) {
         let segments: Vec<_> = segments.iter().map(|(number, segment)| (*number, Expected::from(segment))).collect();
+        self.recent.pin(segments.iter().map(|(number, _)| *number));
         let found = segments.iter().map(|(number, expected)| self.find(*number, expected)).collect();
         let reading = Reading { asker, segments, found };
         let missing = reading.missing();
