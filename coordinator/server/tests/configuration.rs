@@ -110,10 +110,10 @@ fn the_memory_is_the_least_of_the_machine_and_its_cgroups() {
         ("4:memory:/docker/a\n0::/", "memory/memory.limit_in_bytes", "1000", 1_000),
     ] {
         let (root, file) = (tempfile::tempdir().unwrap(), format!("sys/fs/cgroup/{file}"));
-        for (path, text) in [("proc/meminfo", "MemTotal:  4000 kB"), ("proc/self/cgroup", cgroup), (&file, limit)] {
+        for (path, text) in [("proc/meminfo", "MemTotal:  4000 kB"), ("proc/self/cgroup", cgroup), (&*file, limit)] {
             let path = root.path().join(path);
-            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-            std::fs::write(path, format!("{text}\n")).unwrap();
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, format!("{text}\n")).unwrap();
         }
         assert_eq!(coordinator::memory::available_below(root.path()), Some(expected), "{file}");
     }

@@ -16,13 +16,13 @@ const EXTRA_BYTES: u64 = 448;
 /// An entry of an index, in a tree whose nodes are half full.
 const INDEX_BYTES: u64 = 48;
 /// The first node of a job's task records.
-const RECORDS_BYTES: u64 = 1_792;
-const RECORD_BYTES: u64 = 320;
+const RECORDS_BYTES: u64 = 2_240;
+const RECORD_BYTES: u64 = 376;
 /// A manifest that waits to be published, at the largest size that workers send inline.
 const PUBLICATION_BYTES: u64 = 4 << 10;
 /// The first node of a `BTreeMap`.
 const MAP_BYTES: u64 = 640;
-/// Settings, their requirements and their entries in the indexes.
+/// Settings, their requirements and their entries in the indexes. Requirements count as if they were never shared.
 const SETTINGS_BYTES: u64 = 640;
 
 /// The size of the block that the allocator uses for this many bytes: it has four sizes per power of two.

@@ -95,8 +95,7 @@ fn measure(name: &str, jobs: u64, job: fn(u64) -> JobSubmission, work: fn(&mut G
     grid.apply(submit((0..jobs).map(job).collect()));
     work(&mut grid);
     let (real, counted) = ((allocated_bytes() - before) as u64, grid.state.memory().used_bytes);
-    println!("{name}: {} bytes a job, {} counted", real / jobs, counted / jobs);
-    assert!((90..=125).contains(&(100 * counted / real)) || std::env::var("CAL").is_ok(), "{name}");
+    assert!((95..=150).contains(&(100 * counted / real)), "{name}: {real} bytes, {counted} counted");
     grid.check();
     real
 }
