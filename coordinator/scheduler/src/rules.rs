@@ -107,6 +107,7 @@ pub enum Feature {
     /// Reservations form one list, queues have a patience, and pools remember the zones of their machines.
     Reservations,
     /// A stop can be tightened, and neither a requeue nor an idle node fails by a time limit.
+    /// An agent's restart counts as a requeue of a multi-node job.
     TighterStops,
     /// A schedule keeps its slot and its current run while a submit is refused for a passing reason.
     PatientSchedules,

@@ -164,6 +164,8 @@ impl Member {
         let mut settings = Settings::new(CLUSTER.to_owned(), random.next());
         settings.member = self.id;
         settings.sends_ends = sends_ends;
+        // Seeds with an outbox also run short of memory, by a limit that changes with each restart.
+        settings.memory_bytes = if sends_ends { random.between(512 << 10, 2 << 20) } else { 0 };
         settings.members.clone_from(&members.voters);
         settings.leaving.clone_from(&members.voters_outgoing);
         settings.snapshot_commands = random.between(50, 500);

@@ -49,6 +49,11 @@ impl State {
         Rejection::at_most("claims", count(|claim| claim.sessions.len()), most, "the entry claims room for {} tasks")
     }
 
+    /// Whether a requeue takes the place of a stop: that of a node whose peer has failed, for example at the time limit.
+    fn requeue_replaces(&self, job: &Job, cause: Cause) -> bool {
+        cause == Cause::Gang && self.has(Feature::TighterStops) && job.gang().is_some_and(|gang| gang.stopped.is_none())
+    }
+
     /// Whether a requeue holds although its attempt failed before the signal. Jobs ask for one as their time runs out.
     fn outlasts(&self, key: &AttemptKey, fact: &Fact) -> bool {
         let has_failed = fact.cause != Cause::ExitCode || fact.exit_code != 0;
@@ -89,10 +94,9 @@ impl State {
         job.admit_all_nodes(&requeue.tasks, "requeue")?;
         // Tasks that are being evicted or requeued already make no difference: they end as the caller wants.
         let stays = |ordinal: &u32| job.records[ordinal].lease().and_then(|lease| lease.kill);
-        if leased(job, &requeue.tasks)
-            .iter()
-            .any(|ordinal| stays(ordinal).is_none_or(|kill| kill.cause == Cause::Preempted))
-        {
+        if leased(job, &requeue.tasks).iter().any(|ordinal| {
+            stays(ordinal).is_none_or(|kill| kill.cause == Cause::Preempted || self.requeue_replaces(job, kill.cause))
+        }) {
             return Ok(());
         }
         let tasks = if requeue.tasks.is_empty() { "tasks" } else { "selected tasks" };
@@ -277,11 +281,15 @@ impl Step<'_> {
 
     /// Asks leased tasks of a job to stop with the cause `preempted`, or tightens a stop that has begun.
     fn ask_to_yield(&mut self, id: u64, ordinals: impl IntoIterator<Item = u32>, eviction: &Eviction) {
+        let replaces = eviction.is_requeue()
+            && self.state.requeue_replaces(self.state.jobs.get(id).expect("it was looked up"), Cause::Gang);
         let State { jobs, index, .. } = &mut *self.state;
         let job = jobs.get_mut(id).expect("it was looked up");
         for ordinal in ordinals {
             let record = job.records.get_mut(&ordinal).expect("it was listed");
             let key = AttemptKey { job_id: id, ordinal, attempt: record.attempt };
+            let replaces = replaces && record.eviction.is_none();
+            record.lease_mut().and_then(|lease| lease.kill.take_if(|kill| replaces && kill.cause == Cause::Gang));
             let tighter = eviction.after(record.eviction.as_deref());
             let Some(lease) = record.lease_mut().filter(|lease| lease.kill.is_none() || tighter.is_some()) else {
                 continue;

@@ -43,7 +43,7 @@ impl State {
             && grant.sessions.iter().all(|id| self.sessions.get(id).is_some_and(has_room))
             && self.queues.get(&job.terms.queue).is_some_and(|queue| !queue.paused)
             && self.room_for_nodes(job) >= nodes as u64
-            && !(ask.has_outputs && self.too_many_unpublished(&job.terms.owner).is_some())
+            && !(ask.has_outputs && self.holds_up_outputs(&job.terms.owner))
     }
 
     fn release_gang_reservation(&mut self, job: u64) {

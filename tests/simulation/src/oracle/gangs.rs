@@ -35,9 +35,8 @@ impl Oracle {
                 Event::AttemptEnded { key, cause: Cause::ExitCode, end: End::Retried { .. }, .. }
                     if self.nodes(key.job_id) > 0 =>
                 {
-                    if self.state.has(Feature::Reservations)
-                        && self.state.reservations().iter().any(|one| one.job_id == key.job_id)
-                    {
+                    let keeps_turn = self.state.reservations().iter().any(|one| one.job_id == key.job_id);
+                    if keeps_turn && self.state.has(Feature::Reservations) {
                         self.violated("R2", format!("job {} has ended itself, and keeps a reservation", key.job_id));
                     }
                 }

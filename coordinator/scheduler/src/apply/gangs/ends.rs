@@ -171,6 +171,9 @@ impl Step<'_> {
         let decisive = (0..terms.nodes()).min_by_key(order).expect("a job has a node");
         let NodeEnd { fact, killed, retryable, .. } = ends[decisive as usize].clone();
         let is_requeue = killed == Some(Cause::WorkerLost) && gang.stopped.is_none() && !terms.at_most_once;
+        // A requeue may have come after the first node's end.
+        let asked = ends.iter().filter_map(|end| end.killed).find(|cause| *cause == Cause::Preempted);
+        let killed = if self.state.has(Feature::TighterStops) { asked } else { killed };
         let killed = gang.stopped.or(killed.filter(|cause| *cause == Cause::Preempted));
         // A job that has ended itself waits for its turn again.
         if !matches!(fact.cause, Cause::WorkerLost | Cause::SpotReclaimed) {
