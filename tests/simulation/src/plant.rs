@@ -52,9 +52,9 @@ pub enum Plant {
     ParentIgnored,
     /// Room stands idle for as long as a task without a time limit runs.
     PatienceIgnored,
-    /// A reservation loses its age when it moves, so its patience never grows.
-    ReservationAgeless,
-    /// A pool replaces an idle machine while any job has a reservation.
+    /// A reservation has no patience, and gains none as it waits.
+    PatienceLost,
+    /// A pool replaces an idle machine while any job waits.
     MachinesReplaced,
     /// Explanations come from a state that is half a minute old.
     StaleExplanation,

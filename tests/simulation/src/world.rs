@@ -121,6 +121,8 @@ pub struct World {
     has_features: bool,
     /// Set while a scenario kills the leaders that fire slots.
     pub(crate) ambush: Option<Ambush>,
+    /// Whether a scenario judges idle room itself, more strictly than L4 does.
+    pub(crate) is_audited: bool,
     ghosts: u64,
     watch: Watch,
 }
@@ -194,6 +196,7 @@ impl World {
             has_extras: false,
             has_features: false,
             ambush: None,
+            is_audited: false,
             ghosts: 0,
             watch,
         }

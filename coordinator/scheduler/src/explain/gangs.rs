@@ -24,6 +24,7 @@ impl State {
         pools: &[Pool],
         barriers: &Barriers,
     ) -> Vec<Reason> {
+        let barriers = &self.for_all_nodes(id, ask, barriers.clone());
         let mut reasons = self.reasons_of_workers(id, ask, pools, barriers);
         if ask.nodes > 0 {
             reasons.splice(0..0, self.reason_of_sites(id, ask, barriers));
@@ -42,6 +43,16 @@ impl State {
         let limit = "what is left of its queue's limits, its quota or its licenses is";
         reasons.extend(barriers.of_limit.map(|barrier| barrier.reason(WaitReason::QueueLimit, 0, limit)));
         reasons
+    }
+
+    /// A time limit helps a multi-node job only if it opens enough workers of one zone.
+    fn for_all_nodes(&self, id: u64, ask: &Requirements, mut barriers: Barriers) -> Barriers {
+        if let Some(least_ms) = barriers.by_session.values().map(|one| one.backfill_ms).min().filter(|_| ask.nodes > 1)
+        {
+            let helps = self.sites(id, ask, &Barriers::default()).values().any(|count| count.free >= ask.nodes);
+            barriers.by_session.values_mut().for_each(|one| one.backfill_ms = if helps { least_ms } else { 0 });
+        }
+        barriers
     }
 
     /// The reason to wait if limits allow some nodes of a job, but not all.

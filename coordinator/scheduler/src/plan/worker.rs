@@ -95,7 +95,10 @@ impl<'s> Worker<'s> {
 
     /// The first reservation that keeps a task out: the task doesn't fit beside it, pass it or backfill it.
     pub fn barrier(&self, ask: &Requirements, shape: &Shape, passes: impl Fn(&Held) -> bool) -> Option<&Held<'s>> {
-        let wanted = self.kept.iter().filter(|kept| !shape.fits(&self.free.less(&kept.shape)) && !passes(&kept.held));
-        wanted.inspect(|kept| kept.held.contest()).find(|kept| !kept.admits(ask)).map(|kept| &*kept.held)
+        let mut wanted =
+            self.kept.iter().filter(|kept| !shape.fits(&self.free.less(&kept.shape)) && !passes(&kept.held));
+        // All are contested, and so stored: `explain` must know the one behind the first too.
+        wanted.clone().for_each(|kept| kept.held.contest());
+        wanted.find(|kept| !kept.admits(ask)).map(|kept| &*kept.held)
     }
 }

@@ -30,15 +30,17 @@ pub(super) fn tamper(plant: Plant, command: &mut Command, state: &State) -> Opti
             return Some(Command::ChangeReservations(ChangeReservations { added, ..Default::default() }));
         }
         (
-            Plant::PatienceIgnored,
+            Plant::PatienceIgnored | Plant::PatienceLost,
             Command::CreateQueue(CreateQueue { settings, .. }) | Command::SetQueue(SetQueue { settings, .. }),
         ) => {
-            settings.as_mut()?.patience = Some(prost_duration(proto::limits::LONGEST_PATIENCE_MS));
+            let patience_ms = if plant == Plant::PatienceLost { 0 } else { proto::limits::LONGEST_PATIENCE_MS };
+            settings.as_mut()?.patience = Some(prost_duration(patience_ms));
         }
-        (Plant::ReservationAgeless, Command::ChangeReservations(change)) => {
-            change.moved.iter_mut().for_each(|moved| moved.since_ms = u64::MAX);
+        (Plant::PatienceLost, Command::ChangeReservations(change)) => {
+            let moved = change.added.iter().map(|one| Reservation { since_ms: u64::MAX, ..one.clone() }).collect();
+            return Some(Command::ChangeReservations(ChangeReservations { moved, ..Default::default() }));
         }
-        (Plant::MachinesReplaced, Command::ForgetMachine(_)) if !reservations.is_empty() => {
+        (Plant::MachinesReplaced, Command::ForgetMachine(_)) if state.backlog().queued_tasks > 0 => {
             let (pool, first) = (state.pool_names().pop()?, state.next_machine());
             return Some(Command::StartMachines(StartMachines { pool, first, count: 1, ..Default::default() }));
         }

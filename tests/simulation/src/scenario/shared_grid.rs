@@ -33,6 +33,7 @@ struct Grid<'w> {
 }
 
 pub(super) fn play(world: &mut World) -> Result<(), Stopped> {
+    world.is_audited = true;
     let mut grid = Grid { world, audit: Audit::default() };
     grid.set_up()?;
     grid.mixed_work()?;

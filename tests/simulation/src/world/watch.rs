@@ -70,7 +70,9 @@ impl World {
             }
         }
         self.check_renewing();
-        self.check_idle();
+        if !self.is_audited {
+            self.check_idle();
+        }
         self.check_deadlines();
     }
 

@@ -49,7 +49,7 @@ pub(crate) struct Barrier {
 }
 
 /// The reservations that keep a job from room which is free.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Barriers {
     pub by_session: BTreeMap<u64, Barrier>,
     /// The reservation of a quota, a queue limit or licenses.

@@ -82,6 +82,10 @@ impl View<'_> {
             let invariant = wrong.or_else(|| (open == 0 && !self.is_explained(job)).then_some("R7"));
             findings.extend(invariant.map(|invariant| (invariant, job.id, worker.name.clone())));
         }
+        // Advice must also work for a job that only some of the reserved workers would suit.
+        if !free.is_empty() && !self.advice_works(job) {
+            findings.push(("R7", job.id, String::new()));
+        }
         if job.nodes == 0 {
             findings.extend(self.sooner_worker(job).map(|worker| ("R5", job.id, worker.name.clone())));
             let may_grow = self.suits(job, POOL) && self.limit_ms(job.id) == 0 && self.state.machines(POOL).len() < 2;
@@ -152,16 +156,22 @@ impl View<'_> {
             .unwrap_or(u64::MAX)
     }
 
-    /// R7: `explain` names a job that has a reservation, and a task starts with the time limit that it advises.
+    /// R7: `explain` names a job that has a reservation.
     fn is_explained(&self, job: &Job) -> bool {
         let reasons = self.explained.explain(job.id, None, &[]).unwrap_or_default().reasons;
         let names =
             |held: &Reservation| reasons.iter().any(|one| one.detail.contains(&format!("for job {},", held.job_id)));
+        self.state.reservations().iter().any(names)
+    }
+
+    /// R7: a job starts with the time limit that `explain` advises.
+    fn advice_works(&self, job: &Job) -> bool {
+        let reasons = self.explained.explain(job.id, None, &[]).unwrap_or_default().reasons;
         let mut advised = reasons.iter().filter(|one| one.workers > 0).filter_map(|one| {
             let time = one.advice.split_once("--time ")?.1.split_once('`')?.0;
             Some(time[..time.len() - 1].parse::<u64>().ok()? * if time.ends_with('m') { 60_000 } else { 1_000 })
         });
-        self.state.reservations().iter().any(names) && advised.all(|limit_ms| self.starts_with(job, limit_ms))
+        advised.all(|limit_ms| self.starts_with(job, limit_ms))
     }
 
     fn starts_with(&self, job: &Job, limit_ms: u64) -> bool {
