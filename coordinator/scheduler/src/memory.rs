@@ -98,7 +98,8 @@ impl State {
             let [mine, asked, share] = [mine, asked, share].map(size);
             let cause = format!("`{owner}` holds {mine} and asks for {asked} more, above a share of {share}");
             (cause, "submit fewer tasks at once, wait for jobs to finish or cancel some")
-        } else if used_bytes + more.used_bytes() > limit_bytes {
+        } else if used_bytes > limit_bytes {
+            // The request is left out of this sum, since ended jobs make room only for jobs that were accepted.
             let cause = format!("jobs take {} of {}", size(used_bytes), size(limit_bytes));
             (cause, "retry when finished jobs have moved to the history")
         } else {

@@ -17,8 +17,6 @@ pub const FINISHED: Bar = Bar::at_most("finished_job_bytes", "B", 600.0, 500.0);
 pub const PEAK: Bar = Bar::at_most("capped_peak_mib", "MiB", CAP_MIB as f64, 768.0);
 
 const CAP_MIB: u64 = 1_024;
-/// Jobs that are submitted and finished before the next ones.
-const WAVE: u64 = 4 * million::BATCH;
 
 /// The growth of the leader per finished job, without specs and recent log entries.
 pub async fn finished(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
@@ -73,9 +71,9 @@ async fn pass_through(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
 
 /// Runs at least this many jobs of one task, and returns their number.
 async fn run_jobs(clients: &[Jobs], count: u64) -> anyhow::Result<u64> {
-    let mut finished = 0;
+    let (mut finished, batch) = (0, shrunk(million::BATCH).max(100));
     while finished < count {
-        finished += million::submit(clients, WAVE, million::BATCH).await?;
+        finished += million::submit(clients, clients.len() as u64 * batch, batch).await?;
         until_idle(clients[0].clone()).await?;
     }
     Ok(finished)
