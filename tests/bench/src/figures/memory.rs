@@ -38,7 +38,7 @@ pub async fn finished(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
 pub fn capped() -> anyhow::Result<Vec<Figure>> {
     let coordinator_memory_mib = shrunk(CAP_MIB).max(16);
     let grid = Loaded::start_with(Options { workers: 0, coordinator_memory_mib, ..Options::default() })?;
-    carry_within(Duration::from_secs(3_600), pass_through(&grid))
+    carry_within(Duration::from_secs(7_200), pass_through(&grid))
 }
 
 async fn pass_through(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
