@@ -14,7 +14,7 @@ pub struct Estimate {
 }
 
 /// `cargo xtask demo`.
-pub const DEMO: Estimate = Estimate { largest_dependency: "aws_sdk_ssm", dependencies: 8, members: 4, run: 1 };
+pub const DEMO: Estimate = Estimate { largest_dependency: "aws_sdk_ssm", dependencies: 6, members: 4, run: 1 };
 /// `cargo xtask test`.
 pub const TEST: Estimate = Estimate { largest_dependency: "aws_sdk_ec2", dependencies: 14, members: 8, run: 27 };
 /// `cargo xtask test --quick`.
