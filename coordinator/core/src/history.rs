@@ -43,6 +43,8 @@ pub(crate) struct History {
     reads: BTreeMap<u64, Read>,
     /// Jobs loaded from the history, by call. Each job is in a separate state.
     moved: BTreeMap<CallId, BTreeMap<u64, State>>,
+    /// The bytes of the segments behind the calls that have loaded more than a page needs.
+    large: BTreeMap<CallId, u64>,
     /// Leader only: an upkeep command is in flight.
     flying: bool,
     not_before_ms: u64,
@@ -330,6 +332,16 @@ impl History {
         let known = context.state().segments();
         let segment = |number: u32| Some((number, known.get(number as usize - 1)?.clone()));
         let segments: Vec<(u32, Segment)> = segments.into_iter().filter_map(segment).collect();
+        if segments.len() > limits::SEGMENTS_PER_PAGE {
+            // One read may take any size, or a large array could never be shown.
+            self.large.retain(|call, _| *call != read.call && context.calls().contains(*call));
+            let bytes = segments.iter().map(|(_, segment)| u64::from(segment.bytes)).sum();
+            let most = context.settings().memory_bytes / 4;
+            if most > 0 && !self.large.is_empty() && self.large.values().sum::<u64>() + bytes > most {
+                return context.finish(read.call, Err(refusal::overloaded("reads of large jobs in the history")));
+            }
+            self.large.insert(read.call, bytes);
+        }
         self.last_ticket += 1;
         let ticket = self.last_ticket;
         self.reads.insert(ticket, read);

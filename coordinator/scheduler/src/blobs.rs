@@ -52,6 +52,15 @@ impl Blobs {
         }
     }
 
+    /// Lets an unused blob expire within two minutes, which leaves time for another submit that has the same part.
+    pub fn expire_soon(&mut self, hash: Hash, time_ms: u64) {
+        if let Some(blob) = self.stored.get_mut(&hash).filter(|blob| blob.uses == 0) {
+            self.unused.remove(&(blob.until_ms, hash));
+            blob.until_ms = (time_ms + 60_000).next_multiple_of(60_000);
+            self.unused.insert((blob.until_ms, hash));
+        }
+    }
+
     /// Adds a job's reference to a blob.
     pub fn take_up(&mut self, hash: &Hash) {
         let blob = self.stored.get_mut(hash).expect("submits that refer to unknown blobs are rejected");

@@ -162,7 +162,7 @@ impl State {
             reasons.push(reason(WaitReason::NoCapacity, 0, detail, advice));
         }
         reasons.extend(self.reasons_of_placement(id, &ask, pools, &self.barriers(id, turn_of(&job.terms, id), &ask)));
-        reasons.extend(self.reason_of_memory(&job.terms.owner).filter(|_| ask.has_outputs));
+        reasons.extend(self.reason_of_memory(job));
         let may_start = !job.held && job.released && !reasons.iter().any(|one| one.reason() == WaitReason::QueuePaused);
         if may_start {
             reasons.extend(self.reason_of_share(job));

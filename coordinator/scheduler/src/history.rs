@@ -238,7 +238,9 @@ impl State {
 
     /// Under a memory limit a large array moves even if it is its owner's newest job: it could keep everyone from submitting.
     pub(crate) fn stays_as_newest(&self, job: &Job) -> bool {
-        self.voter_memory_bytes == 0 || job.tasks.count() <= limits::NEWEST_JOB_TASKS
+        self.voter_memory_bytes == 0
+            || (job.tasks.count() <= limits::NEWEST_JOB_TASKS
+                && crate::memory::footprint::of_job(job) <= limits::SEGMENT_BYTES as u64)
     }
 
     /// Puts a job among those that may be written, or takes it out.

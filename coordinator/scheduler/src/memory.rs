@@ -11,7 +11,7 @@ use proto::{
 };
 
 pub(crate) use self::{footprint::allocated, ledger::Ledger};
-use crate::{Holdings, Outcome, Rejection, State, apply::Step, limits};
+use crate::{Holdings, Outcome, Rejection, State, apply::Step, job::Job, limits};
 
 /// The entries of the state's smaller tables.
 const BLOB_BYTES: u64 = 256;
@@ -76,7 +76,12 @@ impl State {
     /// The bytes of ended jobs that have yet to be written to the history to leave a third of the limit free.
     pub(crate) fn excess_bytes(&self) -> u64 {
         self.limited_memory().map_or(0, |Memory { used_bytes, reserved_bytes, limit_bytes }| {
-            (used_bytes + reserved_bytes).saturating_sub(self.history.written_bytes + limit_bytes / 3 * 2)
+            // Settings count against their owner's share until their last job has left.
+            let settings = self.indexes.ledger.settings_bytes.saturating_sub(limit_bytes / 8);
+            (used_bytes + reserved_bytes)
+                .saturating_sub(limit_bytes / 3 * 2)
+                .max(settings)
+                .saturating_sub(self.history.written_bytes)
         })
     }
 
@@ -91,7 +96,8 @@ impl State {
         let Some(Memory { used_bytes, reserved_bytes, limit_bytes }) = self.limited_memory() else { return Ok(()) };
         let [mine, asked] = [self.indexes.owners.of(owner), more].map(|held| held.used_bytes() + held.reserved_bytes());
         let others = used_bytes + reserved_bytes - self.indexes.ledger.ended_bytes - mine;
-        let share = limit_bytes.saturating_sub(others) / 8 * 7;
+        // An array that has outgrown the limit must not keep out everyone's small jobs.
+        let share = (limit_bytes.saturating_sub(others) / 8 * 7).max(limit_bytes / 128);
         let (cause, way_out) = if asked == 0 {
             return Ok(());
         } else if mine + asked > share {
@@ -111,18 +117,28 @@ impl State {
     }
 
     /// Whether an owner's tasks with outputs must wait, since outputs may be far larger than the room reserved for them.
-    /// Owners who hold little are not the cause, and go on.
     pub(crate) fn lacks_memory_for_outputs(&self, owner: &str) -> bool {
+        self.stops_growth_of(|| self.indexes.owners.of(owner).memory_bytes)
+    }
+
+    /// Whether an array's tasks must wait, since retries may take far more than the room reserved for one attempt.
+    pub(crate) fn lacks_memory_for_attempts(&self, job: &Job) -> bool {
+        job.terms.nodes() == 0 && job.highest_attempt > 1 && self.stops_growth_of(|| job.tasks.footprint())
+    }
+
+    /// What holds little is not the cause of a shortage, and may use the last sixteenth.
+    fn stops_growth_of(&self, bytes: impl FnOnce() -> u64) -> bool {
         self.limited_memory().is_some_and(|Memory { used_bytes, limit_bytes, .. }| {
-            used_bytes > limit_bytes && self.indexes.owners.of(owner).memory_bytes > limit_bytes / 32
+            used_bytes > limit_bytes / 16 * 15 && bytes() > limit_bytes / 32
         })
     }
 
-    /// The reason to wait that [`Self::lacks_memory_for_outputs`] gives.
-    pub(crate) fn reason_of_memory(&self, owner: &str) -> Option<Reason> {
-        self.lacks_memory_for_outputs(owner).then(|| Reason {
+    /// The reason to wait that a shortage gives.
+    pub(crate) fn reason_of_memory(&self, job: &Job) -> Option<Reason> {
+        let for_outputs = job.terms.ask.has_outputs && self.lacks_memory_for_outputs(&job.terms.owner);
+        (for_outputs || self.lacks_memory_for_attempts(job)).then(|| Reason {
             reason: WaitReason::NoCapacity as i32,
-            detail: "the coordinators have no memory left to record more outputs".to_owned(),
+            detail: "the coordinators have no memory left to record more of its tasks".to_owned(),
             advice: "cancel a large array, or give every coordinator more memory".to_owned(),
             ..Reason::default()
         })

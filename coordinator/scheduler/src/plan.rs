@@ -300,6 +300,9 @@ impl<'s> Planner<'s> {
     /// Tasks of a head that this plan may still grant.
     fn pending(&self, head: &Head) -> u32 {
         let job = self.job(head.turn.1);
+        if self.state.lacks_memory_for_attempts(job) {
+            return 0;
+        }
         let taken = self.taken.get(&head.turn.1).copied().unwrap_or_default();
         let queued = match head.grown {
             Some(ordinal) => u32::from(job.startable() && !self.preempting.placed.contains(&(head.turn.1, ordinal))),

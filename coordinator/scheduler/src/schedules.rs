@@ -88,7 +88,8 @@ impl Schedules {
 /// The amounts that a schedule adds to its owner's holdings.
 pub(crate) fn holdings_of(definition: &ScheduleDefinition) -> Holdings {
     let bytes = definition.jobs.len() + definition.blobs.len() * size_of::<Hash>();
-    Holdings { job_bytes: RECORD_BYTES + bytes as u64, ..Holdings::default() }
+    let job_bytes = RECORD_BYTES + bytes as u64;
+    Holdings { job_bytes, memory_bytes: job_bytes, ..Holdings::default() }
 }
 
 /// The blobs that a schedule keeps stored.

@@ -67,7 +67,7 @@ impl State {
         }
         let held = before.map_or(0, |before| holdings_of(before).job_bytes);
         let job_bytes = holdings_of(definition).job_bytes.saturating_sub(held);
-        self.admit_share(owner, Holdings { job_bytes, ..Holdings::default() })
+        self.admit_share(owner, Holdings { job_bytes, memory_bytes: job_bytes, ..Holdings::default() })
     }
 
     /// Refuses credentials that were revoked while their command was on its way.

@@ -317,6 +317,11 @@ impl Step<'_> {
         for job in jobs.iter() {
             self.accept(owner.clone(), first, job);
         }
+        if self.state.has(Feature::MemoryLimit) {
+            for hash in submit.parts.iter().filter_map(|hash| Hash::try_from(&hash[..]).ok()) {
+                self.state.blobs.expire_soon(hash, self.state.time_ms);
+            }
+        }
         let count = jobs.len() as u32;
         Outcome::Jobs { first, count, duplicate: false }
     }

@@ -17,6 +17,8 @@ use crate::{
 pub(crate) struct Ledger {
     /// The footprints of the ended jobs in the state.
     pub ended_bytes: u64,
+    /// The footprints of all settings.
+    pub settings_bytes: u64,
     /// The number of jobs with each value of the settings. An `Arc`'s count won't do, since clones of the state raise it.
     settings: OrdMap<Arc<JobSettings>, u64>,
 }
@@ -44,6 +46,7 @@ impl Indexes {
             *jobs += 1;
         } else {
             self.ledger.settings.insert(settings.clone(), 1);
+            self.ledger.settings_bytes += footprint::of_settings(settings);
             self.owners.add(&settings.owner, memory(footprint::of_settings(settings)));
         }
     }
@@ -54,6 +57,7 @@ impl Indexes {
         *jobs -= 1;
         if *jobs == 0 {
             self.ledger.settings.remove(settings);
+            self.ledger.settings_bytes -= footprint::of_settings(settings);
             self.owners.take(&settings.owner, memory(footprint::of_settings(settings)));
         }
     }

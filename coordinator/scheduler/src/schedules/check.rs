@@ -24,7 +24,9 @@ impl State {
             let name = &schedule.name;
             blobs_of(schedule).for_each(|hash| *blob_uses.entry(hash).or_default() += 1);
             let held = schedule.definition.as_ref().map(holdings_of).unwrap_or_default();
-            owners.entry(schedule.owner.as_str().into()).or_default().job_bytes += held.job_bytes;
+            let owner = owners.entry(schedule.owner.as_str().into()).or_default();
+            owner.job_bytes += held.job_bytes;
+            owner.memory_bytes += held.memory_bytes;
             let found = self.find_schedule(&schedule.owner, name).map(|found| found.id);
             holds("a schedule is found by its name", found == Ok(schedule.id), name)?;
             holds("runs are bounded", schedule.runs.len().max(schedule.active.len()) <= limits::SCHEDULE_RUNS, name)?;

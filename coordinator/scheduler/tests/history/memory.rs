@@ -165,7 +165,7 @@ fn an_array_whose_outputs_outgrow_the_limit_waits_for_memory_or_a_cancel() {
     for limit_bytes in [512 << 10, 1 << 20] {
         grid.apply(C::SetMemory(SetMemory { bytes: 4 * limit_bytes }));
         grid.run_all(0, 8);
-        assert!((limit_bytes..limit_bytes + (128 << 10)).contains(&grid.state.memory().used_bytes));
+        assert!((limit_bytes / 16 * 15..limit_bytes + (128 << 10)).contains(&grid.state.memory().used_bytes));
         let reasons = grid.state.explain(1, None, &[]).unwrap().reasons;
         assert!(reasons.iter().any(|reason| reason.detail.contains("no memory left")), "{reasons:?}");
     }
@@ -173,5 +173,30 @@ fn an_array_whose_outputs_outgrow_the_limit_waits_for_memory_or_a_cancel() {
     grid.move_due_jobs();
     assert_eq!((grid.state.memory().percent(), grid.state.newest_job_of(""), grid.archives.len()), (0, Some(1), 2));
     let archived = grid.state.brought(1, &grid.archives, Detail::Tasks).unwrap().unwrap();
-    assert!((0..900).all(|ordinal| archived.published(1, ordinal).unwrap().1 == manifest(ordinal, 8)));
+    assert!((0..800).all(|ordinal| archived.published(1, ordinal).unwrap().1 == manifest(ordinal, 8)));
+}
+
+#[test]
+fn the_settings_of_finished_jobs_do_not_use_up_their_owners_share() {
+    let mut grid = Grid::limited(1 << 20);
+    let labelled = |number: u64| JobSubmission { labels: [("run".into(), number.to_string())].into(), ..plain() };
+    grid.apply(submit((0..300).map(labelled).collect()));
+    grid.run_all(0, 0);
+    grid.move_due_jobs();
+    grid.apply(submit(vec![with_outputs(3_500)]));
+}
+
+#[test]
+fn an_array_whose_attempts_fill_the_memory_waits_and_lets_other_owners_in() {
+    let mut grid = Grid::limited(1 << 20);
+    grid.apply(submit(vec![array(5_000, 1_000)]));
+    for _ in 0..2 {
+        grid.run_all(1, 0);
+        grid.apply(C::RetryTasks(RetryTasks { job_id: 1, ..RetryTasks::default() }));
+    }
+    let bytes = 4 * (grid.state.memory().used_bytes + 2_000);
+    grid.apply(C::SetMemory(SetMemory { bytes }));
+    let request = Some(Request { owner: "bob".to_owned(), ..Request::default() });
+    grid.apply(C::SubmitJobs(SubmitJobs { request, jobs: vec![plain()], ..SubmitJobs::default() }));
+    assert_eq!(grid.grant().iter().map(|key| key.job_id).collect::<Vec<_>>(), [2]);
 }
