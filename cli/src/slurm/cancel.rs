@@ -27,8 +27,10 @@ pub(super) const SYNTAX: Syntax = Syntax {
 pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let mut given = SYNTAX.parse(words)?;
     let mut selectors = listing::selectors(given.words.iter().flat_map(|word| word.split(',')))?;
+    let mut grace = None;
     if let Some(signal) = given.take("signal") {
         let name = signal.trim_start_matches("SIG");
+        grace = matches!(name, "KILL" | "9").then(proto::Duration::default);
         if !matches!(name, "TERM" | "15" | "KILL" | "9") {
             return Err(Failure::usage("", format!("--signal={signal}: a running job can't be sent a signal here"))
                 .hint("a plain `scancel` sends TERM, then KILL"));
@@ -81,7 +83,14 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     for Selector { job, tasks } in selectors {
         let JobRef::Id(job_id) = job else { continue };
         let request = CancelJobRequest { job_id, ranges: tasks, ..CancelJobRequest::default() };
-        match grid.jobs().cancel(request).await {
+        let answer = match grid.jobs().cancel(CancelJobRequest { grace, ..request.clone() }).await {
+            // Before rules 9 a grace period can't be shortened.
+            Err(error) if grace.is_some() && error.code() == Code::FailedPrecondition => {
+                grid.jobs().cancel(request).await
+            }
+            answer => answer,
+        };
+        match answer {
             Ok(_) => {}
             // As in Slurm, cancelling an unknown job is no error.
             Err(error) if error.code() == Code::NotFound => {

@@ -33,8 +33,9 @@ pub struct Surroundings {
 pub const REQUEUE: &str = "SLURM_REQUEUE_FILE";
 /// The exit code that makes the grid restart the task.
 pub const REQUEUE_CODE: u32 = 219;
-/// The most requeues of one task.
-pub const REQUEUES: u32 = 1000;
+/// The time after SIGTERM at which a script that has asked for a requeue is killed. The grid's SIGKILL, after 30 s, would
+/// hit the wrapper too, and lose the request.
+const REQUEUE_GRACE_SECONDS: u32 = 20;
 
 impl Surroundings {
     /// The worker's script. It is never expanded, so that everything in it stands as `sh` reads it.
@@ -100,7 +101,10 @@ impl Surroundings {
         });
         format!(
             "export {REQUEUE}=\"$slurm_own/slurm_requeue\"\n\
-             slurm_start \"$slurm_script\" \"$@\" &\nslurm_child=$!\ntrap : TERM\n{}\
+             slurm_start \"$slurm_script\" \"$@\" &\nslurm_child=$!\n\
+             slurm_hurry() {{\n  sleep {REQUEUE_GRACE_SECONDS}\n  \
+             until [ -e \"${REQUEUE}\" ]; do sleep 1; done\n  kill -KILL $slurm_child\n}}\n\
+             trap 'slurm_hurry >/dev/null 2>&1 &' TERM\n{}\
              wait $slurm_child; slurm_code=$?\n\
              while kill -0 $slurm_child 2>/dev/null; do wait $slurm_child; slurm_code=$?; done\n\
              [ -z \"$slurm_timer\" ] || kill $slurm_timer 2>/dev/null\n\

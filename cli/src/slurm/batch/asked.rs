@@ -1,19 +1,16 @@
 //! The options that only `sbatch` and `srun` apply: directory, files, environment and signals.
 
-use proto::{
-    template,
-    v1::{Cause, RetryRule},
-};
+use proto::template;
 
 use super::super::{
     environment::Export,
     step,
-    wrapper::{REQUEUE_CODE, REQUEUES, Surroundings},
+    wrapper::{REQUEUE_CODE, Surroundings},
 };
 use crate::{
     failure::Failure,
     getopt::Given,
-    grammar::{needs::DEFAULT_CPU_MILLI, pairs::Variable, retrying::RetryOn, slurm},
+    grammar::{needs::DEFAULT_CPU_MILLI, pairs::Variable, retrying::slurm},
     submission::{
         options::Options,
         sbatch::{Invalid, Placement, Request, read, variables},
@@ -64,10 +61,7 @@ impl Asked {
         let (surroundings, warning) = surroundings(given, &options, directory, streams)?;
         let export = read(given, "export", Export::parse).map_err(Invalid::into_failure)?.unwrap_or_default();
         if surroundings.requeue {
-            let rule =
-                RetryRule { cause: Cause::ExitCode.into(), exit_codes: vec![REQUEUE_CODE], ..RetryRule::default() };
-            options.retries = Some(REQUEUES);
-            options.retrying.retry_on = vec![RetryOn(vec![rule])];
+            options.requeue_exit = Some(REQUEUE_CODE);
         }
         if surroundings.append {
             options.env.push(Variable::Given(step::OPEN_MODE.to_owned(), "a".to_owned()));

@@ -89,3 +89,22 @@ fn a_job_begins_later_and_is_requeued_from_outside() {
     );
     assert_eq!(output.ok().stdout, "1 PD BeginTime\npending\nRestarts=1\n");
 }
+
+#[test]
+fn a_job_that_has_requeued_itself_runs_again_after_its_time_limit_and_kill_needs_no_grace() {
+    let grid = Grid::start(Options { workers: 1, ..Options::default() });
+    grid.shell(SETUP).ok();
+    // The second script ignores SIGTERM, as Lightning does.
+    let output = grid.shell(
+        r#"set -e; again='[ -z "$SLURM_RESTART_COUNT" ] || exit 0'; ask='scontrol requeue $SLURM_JOB_ID'
+        sbatch -Q --requeue --wrap "$again; trap '$ask; exit' TERM; touch one; sleep 600 & wait"
+        sbatch -Q --requeue --wrap "$again; trap '' TERM; $ask; touch two; sleep 600"
+        until [ -e one ] && [ -e two ]; do sleep 0.05; done
+        for id in 1 2; do millgrid job set $id --time 5s > /dev/null; done
+        for id in 1 2; do millgrid wait $id > /dev/null; scontrol show job $id | grep -o 'Restarts=.'; done
+        millgrid submit --grace 30d -- sh -c "trap '' TERM; touch $PWD/three; sleep 600" > /dev/null
+        until [ -e three ]; do sleep 0.05; done
+        scancel 3; scancel -s KILL 3; millgrid wait 3 > /dev/null || echo ended"#,
+    );
+    assert_eq!(output.ok().stdout, "Restarts=1\nRestarts=1\nended\n");
+}
