@@ -70,7 +70,10 @@ impl State {
                 (R::ResourcesCpu, R::ResourcesMemory, R::ResourcesGpu, R::ResourcesScratch);
             [cpu, memory, gpu, scratch, R::ResourcesLicense, R::Priority, R::FairShare].contains(&one.reason())
         };
-        let room_alone = waits && reasons.iter().all(waits_for_room);
+        // The queue's pace says nothing about reserved room.
+        let is_reserved = reasons.iter().any(|one| one.reason() == WaitReason::Priority && one.workers > 0)
+            || self.reservations().iter().any(|one| one.job_id == id);
+        let room_alone = waits && !is_reserved && reasons.iter().all(waits_for_room);
         let tried = self.task_to_look_at(job, ordinal).map(|ordinal| (ordinal, self.task(id, ordinal, true)));
         let (attempts_index, attempts) = match tried {
             Some((ordinal, Some(task))) if !task.attempts.is_empty() => (job.index_of(ordinal), task.attempts),

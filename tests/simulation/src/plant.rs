@@ -54,7 +54,7 @@ pub enum Plant {
     PatienceIgnored,
     /// A reservation has no patience, and gains none as it waits.
     PatienceLost,
-    /// A pool replaces an idle machine while any job waits.
+    /// A pool replaces each machine that it has stopped.
     MachinesReplaced,
     /// Explanations come from a state that is half a minute old.
     StaleExplanation,

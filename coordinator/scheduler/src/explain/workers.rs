@@ -89,7 +89,14 @@ impl State {
                 Ok(()) => "no worker has joined".to_owned(),
                 Err(most) => format!("no worker has joined, and {most}"),
             };
-            return vec![reason(WaitReason::NoWorkers, 0, detail, "start a worker")];
+            let suits_no_pool =
+                id != 0 && !self.pools.is_empty() && !self.pools.keys().any(|pool| self.fits_machine(id, pool));
+            let advice = if suits_no_pool {
+                "no pool's machines meet its constraints and size: change them, or start a worker"
+            } else {
+                "start a worker"
+            };
+            return vec![reason(WaitReason::NoWorkers, 0, detail, advice)];
         }
 
         let mut lacking: BTreeMap<Resource, (u32, u64)> = BTreeMap::new();

@@ -40,7 +40,7 @@ pub(super) fn tamper(plant: Plant, command: &mut Command, state: &State) -> Opti
             let moved = change.added.iter().map(|one| Reservation { since_ms: u64::MAX, ..one.clone() }).collect();
             return Some(Command::ChangeReservations(ChangeReservations { moved, ..Default::default() }));
         }
-        (Plant::MachinesReplaced, Command::ForgetMachine(_)) if state.backlog().queued_tasks > 0 => {
+        (Plant::MachinesReplaced, Command::ForgetMachine(_)) => {
             let (pool, first) = (state.pool_names().pop()?, state.next_machine());
             return Some(Command::StartMachines(StartMachines { pool, first, count: 1, ..Default::default() }));
         }

@@ -134,6 +134,11 @@ impl Grid<'_> {
         let mut choosy = task("no machine", "default", 1_000, ENDLESS_SECONDS);
         make_gang(&mut choosy, 2);
         choosy.constraints.push(Constraint { label: "machine".to_owned(), negated: true, ..Constraint::default() });
+        choosy.constraints.push(Constraint {
+            label: "pool".to_owned(),
+            values: vec![POOL.to_owned()],
+            ..Constraint::default()
+        });
         self.world.submit(choosy)?;
         for number in 100..100 + self.world.random.below(6) {
             let spec = work::job(number, &mut self.world.random);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use proto::internal::{Reservation, preempt::Release};
 
 use crate::{
+    indexes::Bucket,
     plan::{Planner, Worker, lanes::Head},
     preemption::Claim,
     shape::Shape,
@@ -102,6 +103,18 @@ impl<'s> Planner<'s> {
                 sites.values().any(|count| *count >= ask.nodes)
             };
             let standing = || self.contender(0, ask).standing;
+            // A job without that standing, such as a victim, would take the released room first, and be evicted again.
+            let intercepts = |other: &Bucket, first| {
+                let is_earlier = if other.queue == bucket.queue {
+                    first < line.get_min()
+                } else {
+                    !self.is_served_before(bucket, other)
+                };
+                is_earlier
+                    && self.open(other)
+                    && self.contender(0, &other.ask).standing <= holder.standing
+                    && claimed().any(|worker| other.ask.shape_on(worker.about).is_some())
+            };
             // Another job's reservation might keep it out, and the claim would be made and released again and again.
             let may_bar = |other: &Reservation| {
                 let is_shared = ask.nodes > 0
@@ -116,6 +129,7 @@ impl<'s> Planner<'s> {
                 && self.is_served_before(bucket, claimant.bucket)
                 && self.open(bucket)
                 && line.iter().any(|turn| self.pending(&Head { turn, grown: None, bucket }) > 0)
+                && !state.indexes.ready.iter().any(|(other, jobs)| intercepts(other, jobs.get_min()))
                 && !state.reservations().iter().any(may_bar)
                 && !can_start(&|_| true)
                 && can_start(&|claim| claim.job != holder.job && state.by_standing(claim.job).0 >= Some(standing()))
