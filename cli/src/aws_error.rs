@@ -6,7 +6,7 @@ use aws_sdk_sts::error::ProvideErrorMetadata;
 
 use crate::failure::Failure;
 
-const LOG_IN: &str = "check your AWS credentials, for example with `aws sts get-caller-identity`; AWS_PROFILE selects a \
+const CREDENTIALS_HINT: &str = "check your AWS credentials, for example with `aws sts get-caller-identity`; AWS_PROFILE selects a \
                       profile, and `aws sso login` renews a session";
 
 /// The failure of a call. `action` is its name in IAM, such as `ssm:PutParameter`.
@@ -14,7 +14,7 @@ pub fn failed(action: &str, error: &(impl ProvideErrorMetadata + Error + 'static
     let Some(code) = error.code() else {
         let cause = millgrid_aws::root_cause(error);
         return Failure::unavailable(format!("{action} failed: {}", cause.lines().next().unwrap_or_default()))
-            .hint(format!("check the network and the region; {LOG_IN}"));
+            .hint(format!("check the network and the region; {CREDENTIALS_HINT}"));
     };
     let message = format!("{action} failed: {code}: {}", error.message().unwrap_or("no details"));
     if code.starts_with("AccessDenied") || code == "UnauthorizedOperation" {
@@ -22,7 +22,7 @@ pub fn failed(action: &str, error: &(impl ProvideErrorMetadata + Error + 'static
     } else if code.starts_with("ExpiredToken")
         || ["InvalidClientTokenId", "UnrecognizedClientException"].contains(&code)
     {
-        Failure::denied(message).hint(LOG_IN)
+        Failure::denied(message).hint(CREDENTIALS_HINT)
     } else {
         Failure::unavailable(message).hint("run the command again")
     }

@@ -8,16 +8,16 @@ use tonic::Code;
 
 use crate::{failure::Failure, grammar::duration, outcome, view::times::moment};
 
-/// The coordinator may collect changes for so long, and send them as one message.
-const PATIENCE: prost_types::Duration = prost_types::Duration { seconds: 0, nanos: 200_000_000 };
-/// Least time between two listings.
-const PAUSE: Duration = Duration::from_secs(1);
-/// A screen says that it is out of date when the grid has not answered for so long.
-const SILENCE: Duration = Duration::from_secs(5);
+/// The time for which the coordinator may collect changes into one message.
+const BATCH_DELAY: prost_types::Duration = prost_types::Duration { seconds: 0, nanos: 200_000_000 };
+/// The shortest interval between two listings.
+const RELIST_INTERVAL: Duration = Duration::from_secs(1);
+/// A screen is marked as stale when the grid has not answered for this long.
+const STALE_AFTER: Duration = Duration::from_secs(5);
 
 /// The jobs on a screen. A job that no longer matches stays until its room is needed, so that its end is seen.
 #[derive(Debug, Default)]
-pub struct Board {
+pub struct LiveJobList {
     jobs: BTreeMap<u64, Job>,
     /// Older jobs match too.
     pub more: bool,
@@ -25,7 +25,7 @@ pub struct Board {
     pub changed: bool,
 }
 
-impl Board {
+impl LiveJobList {
     /// The jobs, newest first.
     pub fn jobs(&self) -> impl Iterator<Item = &Job> {
         self.jobs.values().rev()
@@ -55,16 +55,16 @@ pub async fn follow(
     grid: &client::Grid,
     filter: &ListJobsRequest,
     limit: usize,
-    board: &RefCell<Board>,
+    board: &RefCell<LiveJobList>,
 ) -> Result<Infallible, client::Error> {
     loop {
         // The watch begins before the list is read, so that no change falls between the two.
         let mut watch = watch(grid, filter);
         watch.next().await?;
-        let pause = sleep(PAUSE);
+        let pause = sleep(RELIST_INTERVAL);
         match grid.jobs().list_up_to(filter.clone(), Some(limit.saturating_add(1))).await {
             Ok(jobs) => {
-                board.replace(Board { changed: true, ..Board::default() });
+                board.replace(LiveJobList { changed: true, ..LiveJobList::default() });
                 board.borrow_mut().apply(jobs, filter, limit);
                 loop {
                     let news = watch.next().await?;
@@ -86,7 +86,7 @@ pub fn watch(grid: &client::Grid, filter: &ListJobsRequest) -> client::Watch {
     grid.jobs().watch(WatchJobsRequest {
         owners,
         labels: filter.labels.clone(),
-        patience: Some(PATIENCE),
+        patience: Some(BATCH_DELAY),
         ..Default::default()
     })
 }
@@ -120,7 +120,7 @@ pub fn ended_by_timeout(failure: Failure, grid: &client::Grid) -> Failure {
 
 /// The warning on a screen whose grid last answered then, if one is due.
 pub fn silence(heard: Instant) -> Option<String> {
-    (heard.elapsed() > SILENCE)
+    (heard.elapsed() > STALE_AFTER)
         .then(|| format!("no answer from the grid for {}; still trying", duration::short(heard.elapsed())))
 }
 
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn an_ended_job_stays_until_its_room_is_needed() {
-        let mut board = Board::default();
+        let mut board = LiveJobList::default();
         let mut check = |id: u64, state: JobState, shown: &[u64], list_again: bool| {
             let again =
                 board.apply(vec![Job { id, state: state.into(), ..Job::default() }], &ListJobsRequest::default(), 2);

@@ -129,7 +129,7 @@ fn project(globals: &Globals) -> Result<(Option<File>, Option<project::Untrusted
         // A syntax error in an untrusted file must not fail the command.
         Err(_) => File::default(),
     };
-    let claims = project::Claims::of(&file);
+    let claims = project::ProjectSettings::of(&file);
     // An explicitly chosen grid makes the file's choice irrelevant.
     let chosen = given(&globals.endpoint).is_some() || given(&globals.context).is_some();
     match project::doubt(path, &claims) {
@@ -149,7 +149,7 @@ pub fn trust(path: &Path) -> Result<(), Failure> {
         Failure::not_found(format!("there is no `{}` in this directory", path.display()))
             .hint("change to the project's directory first")
     })?;
-    project::trust(path, project::Claims::of(&parse(&text, &path.display().to_string())?))
+    project::trust(path, project::ProjectSettings::of(&parse(&text, &path.display().to_string())?))
 }
 
 /// Reads a configuration file; a missing file counts as empty.

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// A timeout that stands for no limit.
-const YEARS: Duration = Duration::from_secs(10 * 365 * 86_400);
+const NO_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 86_400);
 
 /// The surroundings of one verb.
 pub struct Context {
@@ -66,13 +66,13 @@ impl Context {
     /// The grid for verbs that wait for jobs: without `--timeout` their calls outlast any outage.
     pub fn patient_grid(&self) -> Result<client::Grid, Failure> {
         let mut settings = self.config.settings()?;
-        settings.timeout = YEARS;
+        settings.timeout = NO_TIMEOUT;
         self.connect(settings)
     }
 
     fn connect(&self, mut settings: client::Settings) -> Result<client::Grid, Failure> {
         settings.on_other_release = (!self.globals.quiet).then_some(tell_release);
-        self.look_at_certificate(&settings)?;
+        self.check_certificate_expiry(&settings)?;
         // A stopped local grid never restarts by itself, so waiting for it is useless.
         if self.config.default_dev && (self.dev_grid.is_stopped)() {
             return Err(
@@ -92,7 +92,7 @@ impl Context {
     }
 
     /// Warns once a day if the caller's certificate expires soon; fails if it has expired.
-    fn look_at_certificate(&self, settings: &client::Settings) -> Result<(), Failure> {
+    fn check_certificate_expiry(&self, settings: &client::Settings) -> Result<(), Failure> {
         let Some(validity) = client::certificate_validity(&settings.cert_pem) else { return Ok(()) };
         let path = self.config.cert.as_deref().unwrap_or(Path::new("")).display();
         let date = times::date(validity.end);
@@ -106,8 +106,8 @@ impl Context {
             return Err(Failure::denied(format!("your certificate `{path}` ended on {date}")).hint(hint));
         }
         // A short-lived certificate is renewed routinely, and needs no warning.
-        let short = validity.end.duration_since(validity.start).is_ok_and(|life| life < times::SOON * 2);
-        if validity.end < now + times::SOON && !short && user_state::is_due("certificate") {
+        let short = validity.end.duration_since(validity.start).is_ok_and(|life| life < times::EXPIRY_WARNING * 2);
+        if validity.end < now + times::EXPIRY_WARNING && !short && user_state::is_due("certificate") {
             self.note(&format!("your certificate `{path}` ends on {date}; {hint}"));
         }
         Ok(())

@@ -26,7 +26,7 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{Args as ClapArgs, Subcommand};
 
-use failure::Failure;
+use failure::DevError;
 use state::State;
 
 use crate::{context::DevGrid, grammar::role::Role};
@@ -197,7 +197,7 @@ pub async fn run(args: Args, json: bool) -> u8 {
     failure.exit_code()
 }
 
-async fn dispatch(args: Args, json: bool) -> Result<(), Failure> {
+async fn dispatch(args: Args, json: bool) -> Result<(), DevError> {
     let Some(command) = args.command else { return start::run(args.start).await };
     match command {
         Command::Status(state) => status::print(&State::existing(state.state)?, json),

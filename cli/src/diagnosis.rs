@@ -6,7 +6,7 @@ use clap::{
 };
 
 /// Verbs that are never suggested for a typo, because they can't be undone.
-const DESTRUCTIVE: [&str; 6] = ["reset", "delete", "kill", "lose", "remove", "rm"];
+const DESTRUCTIVE_VERBS: [&str; 6] = ["reset", "delete", "kill", "lose", "remove", "rm"];
 
 /// The message, and the hint (which may be empty).
 pub fn of(error: &clap::Error) -> (String, String) {
@@ -64,7 +64,7 @@ fn harmless(value: &ContextValue) -> Option<String> {
         ContextValue::Strings(words) => words,
         _ => return None,
     };
-    words.last().filter(|word| !DESTRUCTIVE.contains(&word.as_str())).cloned()
+    words.last().filter(|word| !DESTRUCTIVE_VERBS.contains(&word.as_str())).cloned()
 }
 
 /// Whether `-o json` stands in a command line that can't be read as a whole.
@@ -99,10 +99,13 @@ mod tests {
         let verbs = |of: &Command| of.get_subcommands().map(|verb| verb.get_name().to_owned()).collect::<Vec<_>>();
         let command = <crate::Cli as clap::CommandFactory>::command();
         for noun in command.get_subcommands().filter(|noun| noun.has_subcommands()) {
-            for verb in verbs(noun).iter().filter(|verb| DESTRUCTIVE.contains(&verb.as_str())) {
+            for verb in verbs(noun).iter().filter(|verb| DESTRUCTIVE_VERBS.contains(&verb.as_str())) {
                 for slip in [format!("{verb}{}", &verb[verb.len() - 1..]), verb[..verb.len() - 1].to_owned()] {
                     let hint = hint(&[noun.get_name(), &slip]);
-                    assert!(DESTRUCTIVE.iter().all(|word| !hint.contains(&format!("`{word}`"))), "{slip}: {hint}");
+                    assert!(
+                        DESTRUCTIVE_VERBS.iter().all(|word| !hint.contains(&format!("`{word}`"))),
+                        "{slip}: {hint}"
+                    );
                 }
             }
         }

@@ -4,16 +4,17 @@ use std::ops::Range;
 
 use unicode_width::UnicodeWidthStr;
 
-/// Letters of a line that are shown.
-const SHOWN: usize = 110;
+/// The characters of a line that an excerpt shows.
+const SHOWN_CHARACTERS: usize = 110;
 
 /// The first line of `text` behind its number, and a line that marks the bytes of `span`. Any span will do.
 pub fn of(number: u64, text: &str, span: Range<usize>) -> Vec<String> {
     let line = text.lines().next().unwrap_or_default();
     let [start, end] = [span.start, span.end].map(|at| line[..line.floor_char_boundary(at)].chars().count());
     // A long line is cut to the part around the error.
-    let skipped = start.saturating_sub(SHOWN / 2) * usize::from(line.chars().count() > SHOWN);
-    let shown = || line.chars().skip(skipped).take(SHOWN).map(|letter| if letter == '\t' { ' ' } else { letter });
+    let skipped = start.saturating_sub(SHOWN_CHARACTERS / 2) * usize::from(line.chars().count() > SHOWN_CHARACTERS);
+    let shown =
+        || line.chars().skip(skipped).take(SHOWN_CHARACTERS).map(|letter| if letter == '\t' { ' ' } else { letter });
     let [start, end] = [start, end].map(|at| shown().take(at.saturating_sub(skipped)).collect::<String>().width());
     let margin = " ".repeat(number.to_string().len());
     vec![

@@ -11,7 +11,7 @@ use crate::terminal::{self, tell};
 #[derive(Debug)]
 pub enum Failure {
     /// The command line, the configuration or a file on this side is at fault, or the grid's answer says so.
-    Said(Box<Said>),
+    Local(Box<LocalError>),
     /// The connection failed, or the grid refused the call.
     Grid(client::Error),
     /// The user pressed Ctrl-C.
@@ -25,7 +25,7 @@ pub enum Failure {
 
 /// A failure found on this side.
 #[derive(Debug)]
-pub struct Said {
+pub struct LocalError {
     code: Code,
     reason: &'static str,
     /// The flag without its dashes, `command`, or empty.
@@ -54,42 +54,42 @@ struct Body<'a> {
 impl Failure {
     /// A usage error; `option` is the flag without its dashes, `command` for what tasks run, or empty.
     pub fn usage(option: &str, message: impl fmt::Display) -> Self {
-        Self::said(Code::InvalidArgument, "USAGE", message.to_string()).of_option(option)
+        Self::new(Code::InvalidArgument, "USAGE", message.to_string()).of_option(option)
     }
 
     /// A local failure that is not a usage error.
     pub fn local(message: impl Into<String>) -> Self {
-        Self::said(Code::Unknown, "LOCAL", message.into())
+        Self::new(Code::Unknown, "LOCAL", message.into())
     }
 
     /// A failure because an object doesn't exist.
     pub fn not_found(message: impl Into<String>) -> Self {
-        Self::said(Code::NotFound, "NOT_FOUND", message.into())
+        Self::new(Code::NotFound, "NOT_FOUND", message.into())
     }
 
     /// A failure because the caller lacks permission.
     pub fn denied(message: impl Into<String>) -> Self {
-        Self::said(Code::PermissionDenied, "DENIED", message.into())
+        Self::new(Code::PermissionDenied, "DENIED", message.into())
     }
 
     /// A failure because the grid is unavailable.
     pub fn unavailable(message: impl Into<String>) -> Self {
-        Self::said(Code::Unavailable, "UNAVAILABLE", message.into())
+        Self::new(Code::Unavailable, "UNAVAILABLE", message.into())
     }
 
     /// Time ran out, though the grid answered.
     pub fn timed_out(message: impl Into<String>) -> Self {
-        Self::said(Code::DeadlineExceeded, "TIMEOUT", message.into())
+        Self::new(Code::DeadlineExceeded, "TIMEOUT", message.into())
     }
 
     /// A request that conflicts with the current state.
     pub fn conflict(message: impl Into<String>) -> Self {
-        Self::said(Code::FailedPrecondition, "CONFLICT", message.into())
+        Self::new(Code::FailedPrecondition, "CONFLICT", message.into())
     }
 
     /// A job that no pool could ever run.
     pub fn infeasible(message: impl Into<String>) -> Self {
-        Self::said(Code::FailedPrecondition, "INFEASIBLE", message.into())
+        Self::new(Code::FailedPrecondition, "INFEASIBLE", message.into())
     }
 
     /// A file that can't be read or written: usage, since its name was given.
@@ -105,12 +105,12 @@ impl Failure {
             io::ErrorKind::StorageFull => ("the disk is full".to_owned(), "free some space, or use another disk"),
             _ => (error.to_string(), "check the path"),
         };
-        Self::said(Code::InvalidArgument, "FILE", format!("can't {what} `{}`: {why}", path.display())).hint(hint)
+        Self::new(Code::InvalidArgument, "FILE", format!("can't {what} `{}`: {why}", path.display())).hint(hint)
     }
 
-    fn said(code: Code, reason: &'static str, message: String) -> Self {
+    fn new(code: Code, reason: &'static str, message: String) -> Self {
         let (option, hint) = (String::new(), String::new());
-        Self::Said(Box::new(Said { code, reason, option, message, excerpt: Vec::new(), hint }))
+        Self::Local(Box::new(LocalError { code, reason, option, message, excerpt: Vec::new(), hint }))
     }
 
     /// Locates the failure in a file. `place` maps an option's name to its position and a marked excerpt; `translate`
@@ -120,27 +120,27 @@ impl Failure {
         place: impl FnOnce(&str) -> (String, Vec<String>),
         translate: impl Fn(&str) -> String,
     ) -> Self {
-        if let Self::Said(said) = &mut self {
-            let (place, excerpt) = place(&said.option);
-            said.message = format!("{place}: {}", translate(&said.message));
-            (said.hint, said.excerpt) = (translate(&said.hint), excerpt);
-            said.option.clear();
+        if let Self::Local(local) = &mut self {
+            let (place, excerpt) = place(&local.option);
+            local.message = format!("{place}: {}", translate(&local.message));
+            (local.hint, local.excerpt) = (translate(&local.hint), excerpt);
+            local.option.clear();
         }
         self
     }
 
     /// Adds lines of a file that show the position of the error.
     pub fn excerpt(mut self, lines: Vec<String>) -> Self {
-        if let Self::Said(said) = &mut self {
-            said.excerpt = lines;
+        if let Self::Local(local) = &mut self {
+            local.excerpt = lines;
         }
         self
     }
 
     /// Names the option at fault, without its dashes.
     pub fn of_option(mut self, option: &str) -> Self {
-        if let Self::Said(said) = &mut self {
-            said.option = option.to_owned();
+        if let Self::Local(local) = &mut self {
+            local.option = option.to_owned();
         }
         self
     }
@@ -148,7 +148,7 @@ impl Failure {
     /// Adds a hint on what to do next.
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         match &mut self {
-            Self::Said(said) => said.hint = hint.into(),
+            Self::Local(local) => local.hint = hint.into(),
             Self::Interrupted { hint: old } => *old = hint.into(),
             Self::Grid(_) | Self::BrokenPipe => {}
         }
@@ -160,7 +160,7 @@ impl Failure {
         match self {
             Self::Interrupted { .. } => 130,
             Self::BrokenPipe => 0,
-            Self::Said(_) | Self::Grid(_) => exit_code(self.code(), self.reason()),
+            Self::Local(_) | Self::Grid(_) => exit_code(self.code(), self.reason()),
         }
     }
 
@@ -185,8 +185,8 @@ impl Failure {
             return;
         }
         tell!("error: {self}");
-        if let Self::Said(said) = self {
-            said.excerpt.iter().for_each(|line| tell!("{line}"));
+        if let Self::Local(local) = self {
+            local.excerpt.iter().for_each(|line| tell!("{line}"));
         }
         tell!("hint: {hint}");
     }
@@ -218,7 +218,7 @@ impl Failure {
 
     fn code(&self) -> Code {
         match self {
-            Self::Said(said) => said.code,
+            Self::Local(local) => local.code,
             Self::Grid(error) => error.code(),
             Self::Interrupted { .. } | Self::BrokenPipe => Code::Cancelled,
         }
@@ -226,7 +226,7 @@ impl Failure {
 
     fn reason(&self) -> &str {
         match self {
-            Self::Said(said) => said.reason,
+            Self::Local(local) => local.reason,
             Self::Grid(error) => error.reason(),
             Self::Interrupted { .. } => "INTERRUPTED",
             Self::BrokenPipe => "",
@@ -236,7 +236,7 @@ impl Failure {
     /// The hint; empty if there is none.
     pub fn hint_text(&self) -> &str {
         match self {
-            Self::Said(said) => &said.hint,
+            Self::Local(local) => &local.hint,
             Self::Grid(error) => error.hint(),
             Self::Interrupted { hint } => hint,
             Self::BrokenPipe => "",
@@ -296,11 +296,11 @@ fn canonical(code: Code) -> &'static str {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Said(said) => match said.option.as_str() {
-                "" => f.write_str(&said.message),
-                "command" => write!(f, "the command: {}", said.message),
-                option if said.message.contains(&format!("--{option}")) => f.write_str(&said.message),
-                option => write!(f, "--{option}: {}", said.message),
+            Self::Local(local) => match local.option.as_str() {
+                "" => f.write_str(&local.message),
+                "command" => write!(f, "the command: {}", local.message),
+                option if local.message.contains(&format!("--{option}")) => f.write_str(&local.message),
+                option => write!(f, "--{option}: {}", local.message),
             },
             Self::Grid(error) => error.fmt(f),
             Self::Interrupted { .. } => f.write_str("interrupted"),
@@ -322,17 +322,20 @@ impl From<client::Error> for Failure {
     }
 }
 
-impl From<crate::identity::Problem> for Failure {
-    fn from(problem: crate::identity::Problem) -> Self {
-        use crate::identity::Problem;
+impl From<crate::identity::AuthorityError> for Failure {
+    fn from(problem: crate::identity::AuthorityError) -> Self {
+        use crate::identity::AuthorityError;
         let hint = match problem {
-            Problem::File { .. } | Problem::Exists(_) => "`--out DIR` sets the output directory",
-            Problem::Authority { .. } | Problem::NoAuthority(_) => {
+            AuthorityError::File { .. } | AuthorityError::Exists(_) => "`--out DIR` sets the output directory",
+            AuthorityError::Authority { .. } | AuthorityError::NoAuthority(_) => {
                 "`--ca DIR` must be the directory that `init-ca` wrote"
             }
-            Problem::Role(_) | Problem::Name(_) | Problem::Host(_) | Problem::Certificate(_) => "",
+            AuthorityError::Role(_)
+            | AuthorityError::Name(_)
+            | AuthorityError::Host(_)
+            | AuthorityError::Certificate(_) => "",
         };
-        Self::said(problem.code(), "IDENTITY", problem.to_string()).hint(hint)
+        Self::new(problem.code(), "IDENTITY", problem.to_string()).hint(hint)
     }
 }
 

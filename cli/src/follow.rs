@@ -16,7 +16,7 @@ use tokio::{sync::Semaphore, task::JoinSet, time::timeout};
 use crate::{
     context,
     failure::Failure,
-    frames::Translator,
+    frames::FrameDecoder,
     grammar::pattern::Pattern,
     outcome,
     terminal::{self, Sink},
@@ -24,10 +24,10 @@ use crate::{
 };
 
 /// Tasks of an array that are followed at once.
-const PARALLEL: usize = 16;
+const PARALLEL_TASKS: usize = 16;
 /// When a job has ended and nothing came of its logs for so many rounds in which the grid answered, nothing more will.
 const QUIET_ROUNDS: u32 = 5;
-const ROUND: Duration = Duration::from_secs(1);
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// Lines of several tasks are buffered until complete. A line longer than this is split, with a warning.
 const MAX_LINE_BYTES: usize = 16 << 20;
 
@@ -66,7 +66,7 @@ pub struct Printer {
     selection: Selection,
     stdout: Part,
     stderr: Part,
-    frames: Option<Translator>,
+    frames: Option<FrameDecoder>,
 }
 
 #[derive(Default)]
@@ -81,7 +81,7 @@ impl Printer {
     /// A printer for one task; with `several`, each line begins with the task's name.
     pub fn new(job: u64, index: u64, several: bool, selection: &Selection) -> Self {
         let prefix = (several || selection.named).then(|| format!("{job}.{index} | "));
-        let frames = selection.function.as_deref().map(Translator::new);
+        let frames = selection.function.as_deref().map(FrameDecoder::new);
         Self { prefix, selection: selection.clone(), stdout: Part::default(), stderr: Part::default(), frames }
     }
 
@@ -119,7 +119,7 @@ impl Printer {
 
     /// Ends a last line that has no newline.
     pub fn finish(&mut self) -> Result<(), Failure> {
-        if let Some(rest) = self.frames.as_mut().map(Translator::finish) {
+        if let Some(rest) = self.frames.as_mut().map(FrameDecoder::finish) {
             self.bytes(LogStream::Stdout, &rest)?;
         }
         for stream in [LogStream::Stdout, LogStream::Stderr] {
@@ -186,7 +186,7 @@ pub async fn tasks(grid: &client::Grid, logs: Vec<(ReadLogsRequest, Printer)>) -
     let copies = logs
         .into_iter()
         .map(|(request, mut printer)| async move { copy(grid, request, &mut printer, &AtomicU64::new(0)).await });
-    stream::iter(copies).buffer_unordered(PARALLEL).try_collect().await
+    stream::iter(copies).buffer_unordered(PARALLEL_TASKS).try_collect().await
 }
 
 /// Follows all tasks of a job until it has ended and its logs are written. Returns the job as the watch saw it last.
@@ -260,7 +260,7 @@ impl Followers {
             selection: selection.clone(),
             begun: BTreeSet::new(),
             copies: JoinSet::new(),
-            places: Arc::new(Semaphore::new(PARALLEL)),
+            places: Arc::new(Semaphore::new(PARALLEL_TASKS)),
             moved: Arc::default(),
         }
     }
@@ -324,11 +324,11 @@ impl Followers {
         let mut quiet = 0;
         while quiet < QUIET_ROUNDS {
             let before = self.moved.load(Ordering::Relaxed);
-            quiet = match timeout(ROUND, self.copies.join_next()).await {
+            quiet = match timeout(ROUND_INTERVAL, self.copies.join_next()).await {
                 Ok(None) => return Ok(()),
                 Ok(Some(ended)) => self.judge(ended).map(|()| 0)?,
                 Err(_) if self.moved.load(Ordering::Relaxed) != before => 0,
-                Err(_) => timeout(ROUND, context::job(&self.grid, self.job)).await.map_or(0, |_| quiet + 1),
+                Err(_) => timeout(ROUND_INTERVAL, context::job(&self.grid, self.job)).await.map_or(0, |_| quiet + 1),
             };
         }
         terminal::note(self.selection.quiet, "can't tell whether the logs are complete; printed everything available");

@@ -6,17 +6,17 @@
 use proto::v1::Job;
 
 /// The variable that the Python package sets in every job of calls.
-const MARK: &str = "MILLGRID_CALLS";
+const CALL_VARIABLE: &str = "MILLGRID_CALLS";
 /// The bytes of a line that are kept to recognize a frame. The rest of a longer frame is a pickle, and is dropped.
 const MAX_HEAD_BYTES: usize = 64 << 10;
 
 /// The name of the Python function that a job calls; none for a job of programs.
 pub fn function(job: &Job) -> Option<String> {
-    job.spec.as_ref().is_some_and(|spec| spec.env.contains_key(MARK)).then(|| job.name.clone())
+    job.spec.as_ref().is_some_and(|spec| spec.env.contains_key(CALL_VARIABLE)).then(|| job.name.clone())
 }
 
 /// Translates the frames of one task, which arrive in pieces of any size.
-pub struct Translator {
+pub struct FrameDecoder {
     function: String,
     /// The beginning of the line that has not ended yet.
     head: Vec<u8>,
@@ -24,7 +24,7 @@ pub struct Translator {
     copying: bool,
 }
 
-impl Translator {
+impl FrameDecoder {
     /// A translator for calls of this function.
     pub fn new(function: &str) -> Self {
         Self { function: function.to_owned(), head: Vec::new(), copying: false }
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     fn translated(data: &[u8], piece_bytes: usize) -> String {
-        let mut translator = Translator::new("train");
+        let mut translator = FrameDecoder::new("train");
         let mut text: Vec<u8> = data.chunks(piece_bytes).flat_map(|piece| translator.piece(piece)).collect();
         text.extend(translator.finish());
         String::from_utf8(text).unwrap()

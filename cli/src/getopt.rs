@@ -17,25 +17,25 @@ pub struct Syntax {
 }
 
 /// The clap id of the positional arguments.
-const WORDS: &str = " words";
+const POSITIONAL_ID: &str = " words";
 
 /// Former names of options that Slurm's users still write, and their current names.
 const ALIASES: [(&str, &str); 4] =
     [("tasks-per-node", "ntasks-per-node"), ("workdir", "chdir"), ("cpu_bind", "cpu-bind"), ("mem_bind", "mem-bind")];
 
 /// Sets of options of which one replaces the others.
-const RIVALS: [&[&str]; 3] =
+const EXCLUSIVE_OPTIONS: [&[&str]; 3] =
     [&["mem", "mem-per-cpu", "mem-per-gpu"], &["cpus-per-task", "cpus-per-gpu"], &["requeue", "no-requeue"]];
 
 /// The parsed arguments; the last value of a repeated option counts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Given {
+pub struct ParsedArgs {
     values: BTreeMap<&'static str, String>,
     /// The positional arguments.
     pub words: Vec<String>,
 }
 
-impl Given {
+impl ParsedArgs {
     /// Removes an option and returns its value, which is empty for a flag.
     pub fn take(&mut self, name: &str) -> Option<String> {
         self.values.remove(name)
@@ -69,14 +69,14 @@ impl Given {
         self.values.keys().copied()
     }
 
-    /// Adds an option to those that [`Given::remark`] names.
+    /// Adds an option to those that [`ParsedArgs::remark`] names.
     pub fn decline(&mut self, option: &'static str) {
         self.values.insert(option, String::new());
     }
 
     /// Merges these options with `others`; these take precedence.
     pub fn over(mut self, mut others: Self) -> Self {
-        for rivals in RIVALS.into_iter().filter(|rivals| self.names().any(|name| rivals.contains(&name))) {
+        for rivals in EXCLUSIVE_OPTIONS.into_iter().filter(|rivals| self.names().any(|name| rivals.contains(&name))) {
             others.values.retain(|name, _| !rivals.contains(name));
         }
         for (name, value) in others.values {
@@ -94,8 +94,8 @@ impl Given {
 
 impl Syntax {
     /// Reads words.
-    pub fn parse(&self, words: Vec<String>) -> Result<Given, Failure> {
-        let rest = Arg::new(WORDS).num_args(0..).trailing_var_arg(self.command_follows);
+    pub fn parse(&self, words: Vec<String>) -> Result<ParsedArgs, Failure> {
+        let rest = Arg::new(POSITIONAL_ID).num_args(0..).trailing_var_arg(self.command_follows);
         let command = Command::new(self.program)
             .no_binary_name(true)
             .disable_help_flag(true)
@@ -111,9 +111,9 @@ impl Syntax {
             let values: Vec<&str> = matches.get_many::<String>(name)?.map(String::as_str).collect();
             Some(values.join(","))
         };
-        Ok(Given {
+        Ok(ParsedArgs {
             values: self.names().filter_map(|(name, ..)| Some((name, given(name)?))).collect(),
-            words: matches.get_many::<String>(WORDS).unwrap_or_default().cloned().collect(),
+            words: matches.get_many::<String>(POSITIONAL_ID).unwrap_or_default().cloned().collect(),
         })
     }
 
@@ -133,7 +133,7 @@ impl Syntax {
     }
 
     /// The options set in the environment: `SBATCH_PARTITION`, and the like.
-    pub fn environment(&self, prefix: &str) -> Given {
+    pub fn environment(&self, prefix: &str) -> ParsedArgs {
         let value = |name: &'static str| {
             // The variables for these two options have irregular names.
             let variable = match name {
@@ -143,7 +143,7 @@ impl Syntax {
             };
             std::env::var(format!("{prefix}{variable}")).ok().map(|value| (name, value))
         };
-        Given { values: self.names().filter_map(|(name, ..)| value(name)).collect(), words: Vec::new() }
+        ParsedArgs { values: self.names().filter_map(|(name, ..)| value(name)).collect(), words: Vec::new() }
     }
 
     fn names(&self) -> impl Iterator<Item = (&'static str, Option<char>, Option<char>)> {
@@ -180,7 +180,7 @@ mod tests {
     const SYNTAX: Syntax =
         Syntax { program: "x", options: "mem= mem-per-cpu= wait,W cpus,c= exclusive? jobs,j=", command_follows: true };
 
-    fn parse(words: &str) -> Result<Given, Failure> {
+    fn parse(words: &str) -> Result<ParsedArgs, Failure> {
         SYNTAX.parse(words.split_whitespace().map(str::to_owned).collect())
     }
 

@@ -23,7 +23,7 @@ const AUTHORITY_DAYS: u32 = 3653;
 /// A certificate is valid for a year.
 const CERTIFICATE_DAYS: u32 = 365;
 /// Certificates are valid from a day ago, so that a machine whose clock is behind accepts them.
-const BACKDATED: Duration = DAY;
+const BACKDATE_MARGIN: Duration = DAY;
 /// Names are common names of certificates, and parts of file names.
 const MAX_NAME_BYTES: usize = 64;
 
@@ -44,7 +44,7 @@ pub enum Role {
 
 /// A failure of the certificate authority.
 #[derive(Debug, thiserror::Error)]
-pub enum Problem {
+pub enum AuthorityError {
     /// The text is none of the roles.
     #[error("invalid role `{0}`; expected coordinator, worker, client, issuer or renewer")]
     Role(String),
@@ -83,7 +83,7 @@ pub enum Problem {
     },
 }
 
-impl Problem {
+impl AuthorityError {
     /// The canonical code, from which exit codes follow.
     pub fn code(&self) -> tonic::Code {
         match self {
@@ -118,13 +118,13 @@ impl Role {
 }
 
 impl FromStr for Role {
-    type Err = Problem;
+    type Err = AuthorityError;
 
-    fn from_str(text: &str) -> Result<Self, Problem> {
+    fn from_str(text: &str) -> Result<Self, AuthorityError> {
         [Self::Coordinator, Self::Worker, Self::Client, Self::Issuer, Self::Renewer]
             .into_iter()
             .find(|role| role.word() == text)
-            .ok_or_else(|| Problem::Role(text.to_owned()))
+            .ok_or_else(|| AuthorityError::Role(text.to_owned()))
     }
 }
 
@@ -133,7 +133,7 @@ impl FromStr for Role {
 /// # Errors
 ///
 /// When one of the files exists already: nothing is overwritten.
-pub fn init_ca(dir: &Path) -> Result<Files, Problem> {
+pub fn init_ca(dir: &Path) -> Result<Files, AuthorityError> {
     let files = files(dir, "ca");
     refuse_existing(&files)?;
     let mut params = CertificateParams::default();
@@ -154,7 +154,13 @@ pub fn init_ca(dir: &Path) -> Result<Files, Problem> {
 /// # Errors
 ///
 /// When the name or a host can't be used, there is no authority, or one of the files exists already.
-pub fn issue_cert(ca_dir: &Path, role: Role, name: &str, hosts: &[String], out_dir: &Path) -> Result<Files, Problem> {
+pub fn issue_cert(
+    ca_dir: &Path,
+    role: Role,
+    name: &str,
+    hosts: &[String],
+    out_dir: &Path,
+) -> Result<Files, AuthorityError> {
     issue(ca_dir, role, name, hosts, None, out_dir)
 }
 
@@ -164,7 +170,7 @@ pub fn issue_cert(ca_dir: &Path, role: Role, name: &str, hosts: &[String], out_d
 ///
 /// As [`issue_cert`].
 #[cfg_attr(not(target_os = "linux"), allow(dead_code))]
-pub fn issue_user(ca_dir: &Path, name: &str, out_dir: &Path) -> Result<Files, Problem> {
+pub fn issue_user(ca_dir: &Path, name: &str, out_dir: &Path) -> Result<Files, AuthorityError> {
     issue(ca_dir, Role::Client, name, &[], Some(&Grant::default()), out_dir)
 }
 
@@ -175,7 +181,7 @@ fn issue(
     hosts: &[String],
     grant: Option<&Grant>,
     out_dir: &Path,
-) -> Result<Files, Problem> {
+) -> Result<Files, AuthorityError> {
     let params = parameters(role, name, hosts, grant)?;
     let files = match role {
         Role::Issuer => files(out_dir, &format!("{name}-issuer")),
@@ -194,11 +200,16 @@ fn issue(
 /// # Errors
 ///
 /// When the name, a host or the key can't be used, or there is no authority.
-pub fn sign(ca_dir: &Path, role: Role, name: &str, hosts: &[String], key: &str) -> Result<String, Problem> {
+pub fn sign(ca_dir: &Path, role: Role, name: &str, hosts: &[String], key: &str) -> Result<String, AuthorityError> {
     Ok(parameters(role, name, hosts, None)?.signed_by(&KeyPair::from_pem(key)?, &authority(ca_dir)?)?.pem())
 }
 
-fn parameters(role: Role, name: &str, hosts: &[String], grant: Option<&Grant>) -> Result<CertificateParams, Problem> {
+fn parameters(
+    role: Role,
+    name: &str,
+    hosts: &[String],
+    grant: Option<&Grant>,
+) -> Result<CertificateParams, AuthorityError> {
     check_name(name)?;
     let mut params = CertificateParams::default();
     params.distinguished_name = subject(role.word(), name);
@@ -224,16 +235,16 @@ fn parameters(role: Role, name: &str, hosts: &[String], grant: Option<&Grant>) -
     Ok(params)
 }
 
-fn authority(dir: &Path) -> Result<Issuer<'static, KeyPair>, Problem> {
+fn authority(dir: &Path) -> Result<Issuer<'static, KeyPair>, AuthorityError> {
     let files = files(dir, "ca");
     let read = |path: &Path| {
         fs::read_to_string(path).map_err(|source| match source.kind() {
-            io::ErrorKind::NotFound => Problem::NoAuthority(dir.to_owned()),
-            _ => Problem::File { what: "read", path: path.to_owned(), source },
+            io::ErrorKind::NotFound => AuthorityError::NoAuthority(dir.to_owned()),
+            _ => AuthorityError::File { what: "read", path: path.to_owned(), source },
         })
     };
     let (certificate, key) = (read(&files.cert)?, read(&files.key)?);
-    let unreadable = |source| Problem::Authority { path: dir.to_owned(), source };
+    let unreadable = |source| AuthorityError::Authority { path: dir.to_owned(), source };
     let key = KeyPair::from_pem(&key).map_err(unreadable)?;
     Issuer::from_ca_cert_pem(&certificate, key).map_err(unreadable)
 }
@@ -246,7 +257,7 @@ fn subject(unit: &str, name: &str) -> DistinguishedName {
     subject
 }
 
-fn alternative_names(role: Role, hosts: &[String]) -> Result<Vec<SanType>, Problem> {
+fn alternative_names(role: Role, hosts: &[String]) -> Result<Vec<SanType>, AuthorityError> {
     let own = match role {
         Role::Coordinator | Role::Renewer => vec!["127.0.0.1".to_owned(), "localhost".to_owned()],
         Role::Worker | Role::Client | Role::Issuer => Vec::new(),
@@ -256,9 +267,9 @@ fn alternative_names(role: Role, hosts: &[String]) -> Result<Vec<SanType>, Probl
         let name = match host.parse::<IpAddr>() {
             Ok(address) => SanType::IpAddress(address),
             Err(_) if is_dns_name(host) => {
-                SanType::DnsName(host.as_str().try_into().map_err(|_| Problem::Host(host.clone()))?)
+                SanType::DnsName(host.as_str().try_into().map_err(|_| AuthorityError::Host(host.clone()))?)
             }
-            Err(_) => return Err(Problem::Host(host.clone())),
+            Err(_) => return Err(AuthorityError::Host(host.clone())),
         };
         if !names.contains(&name) {
             names.push(name);
@@ -280,20 +291,20 @@ fn is_dns_name(text: &str) -> bool {
 }
 
 /// Fails unless the name can be a certificate's.
-pub fn check_name(name: &str) -> Result<(), Problem> {
+pub fn check_name(name: &str) -> Result<(), AuthorityError> {
     let good = (1..=MAX_NAME_BYTES).contains(&name.len())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'))
         && name.as_bytes()[0].is_ascii_alphanumeric()
         // The files of a certificate named `ca` would collide with the authority's.
         && name != "ca";
-    if good { Ok(()) } else { Err(Problem::Name(name.to_owned())) }
+    if good { Ok(()) } else { Err(AuthorityError::Name(name.to_owned())) }
 }
 
 fn validity(params: &mut CertificateParams, days: u32) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     // Whole seconds: a certificate's times have no others.
     let now = date_time_ymd(1970, 1, 1) + Duration::from_secs(now.as_secs());
-    params.not_before = now - BACKDATED;
+    params.not_before = now - BACKDATE_MARGIN;
     params.not_after = now + DAY * days;
 }
 
@@ -301,20 +312,20 @@ fn files(dir: &Path, name: &str) -> Files {
     Files { cert: dir.join(format!("{name}.pem")), key: dir.join(format!("{name}.key")) }
 }
 
-fn refuse_existing(files: &Files) -> Result<(), Problem> {
+fn refuse_existing(files: &Files) -> Result<(), AuthorityError> {
     match [&files.cert, &files.key].into_iter().find(|path| path.symlink_metadata().is_ok()) {
-        Some(path) => Err(Problem::Exists(path.clone())),
+        Some(path) => Err(AuthorityError::Exists(path.clone())),
         None => Ok(()),
     }
 }
 
 /// Writes the key first: a certificate without its key is useless.
-fn write(dir: &Path, files: &Files, certificate: &str, key: &KeyPair) -> Result<(), Problem> {
+fn write(dir: &Path, files: &Files, certificate: &str, key: &KeyPair) -> Result<(), AuthorityError> {
     let failure = |path: &Path| {
         let path = path.to_owned();
         move |source: io::Error| match source.kind() {
-            io::ErrorKind::AlreadyExists => Problem::Exists(path),
-            _ => Problem::File { what: "write", path, source },
+            io::ErrorKind::AlreadyExists => AuthorityError::Exists(path),
+            _ => AuthorityError::File { what: "write", path, source },
         }
     };
     fs::create_dir_all(dir).map_err(failure(dir))?;

@@ -26,14 +26,14 @@ use self::source::{Piece, Source};
 use crate::{failure::Failure, terminal};
 
 /// The delay before a retry while the grid's buffer for input is full.
-const FULL: Duration = Duration::from_secs(1);
+const FULL_BUFFER_DELAY: Duration = Duration::from_secs(1);
 /// Input that arrives within this time is waited for without a call to the grid.
-const QUICK: Duration = Duration::from_millis(2);
+const LOCAL_WAIT: Duration = Duration::from_millis(2);
 /// No job takes longer than a century.
-const FOR_EVER: Duration = Duration::from_secs(100 * 365 * 86_400);
+const NO_TIMEOUT: Duration = Duration::from_secs(100 * 365 * 86_400);
 /// The time to wait, after a job's end, for the count of bytes that its task has read.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(10);
-const KEEP_INPUT: &str = "pass `-n` to leave standard input alone";
+const KEEP_INPUT_HINT: &str = "pass `-n` to leave standard input alone";
 
 /// Whether standard input is a pipe, a socket or a file: something that somebody may have meant for the task.
 pub fn is_pipe_or_file() -> bool {
@@ -53,7 +53,7 @@ impl Forwarding {
     /// reason: its task would otherwise wait for ever, or take a part of the input for the whole.
     pub fn start(grid: &client::Grid, job_id: u64, quiet: bool) -> Self {
         // Like the job's watch, forwarding has no time limit.
-        let grid = grid.until(Instant::now() + FOR_EVER);
+        let grid = grid.until(Instant::now() + NO_TIMEOUT);
         let (stop, stopped) = oneshot::channel();
         let task = tokio::spawn(async move {
             if let Err(failure) = forward(&grid, job_id, quiet, stopped).await {
@@ -71,7 +71,7 @@ impl Forwarding {
         }
         drop(stop);
         // Only an attempt to cancel the job can still take time.
-        if timeout(FULL, &mut task).await.is_err() {
+        if timeout(FULL_BUFFER_DELAY, &mut task).await.is_err() {
             task.abort();
         }
     }
@@ -96,10 +96,10 @@ async fn forward(grid: &client::Grid, job_id: u64, quiet: bool, stopped: oneshot
 fn loss(consumed: u64, read: Option<u64>) -> Option<String> {
     match read {
         Some(read) if consumed > read => Some(format!(
-            "consumed {consumed} bytes of standard input, of which the task read only {read}; {KEEP_INPUT}"
+            "consumed {consumed} bytes of standard input, of which the task read only {read}; {KEEP_INPUT_HINT}"
         )),
         None if consumed > 0 => Some(format!(
-            "consumed {consumed} bytes of standard input, and the grid can't tell how many the task read; {KEEP_INPUT}"
+            "consumed {consumed} bytes of standard input, and the grid can't tell how many the task read; {KEEP_INPUT_HINT}"
         )),
         _ => None,
     }
@@ -134,12 +134,12 @@ async fn copy(
             tokio::select! {
                 biased;
                 more = source.advance() => { more?; continue }
-                answer = async { sleep(QUICK).await; write(nothing, false).await } => answer,
+                answer = async { sleep(LOCAL_WAIT).await; write(nothing, false).await } => answer,
             }
         };
         let answer = match answer {
             Err(error) if error.code() == Code::ResourceExhausted => {
-                sleep(FULL).await;
+                sleep(FULL_BUFFER_DELAY).await;
                 continue;
             }
             answer => answer?,

@@ -58,13 +58,13 @@ pub async fn id_token(provider: &IdentityProvider, nonce: &str, browser: Browser
     sign_in(provider, nonce, browser, &|line| tell!("{}", terminal::one_line(line))).await
 }
 
-type Tell<'a> = &'a (dyn Fn(&str) + Sync);
+type Prompt<'a> = &'a (dyn Fn(&str) + Sync);
 
 async fn sign_in(
     provider: &IdentityProvider,
     nonce: &str,
     browser: Browser,
-    tell: Tell<'_>,
+    tell: Prompt<'_>,
 ) -> Result<String, Failure> {
     let login = Login::begin(provider, nonce, tell).await?;
     if let (Browser::Elsewhere, Some(endpoint)) = (&browser, &login.device_endpoint)
@@ -105,18 +105,18 @@ struct Login<'a> {
     scopes: Vec<Scope>,
     provider: &'a IdentityProvider,
     nonce: &'a str,
-    tell: Tell<'a>,
+    tell: Prompt<'a>,
 }
 
 /// An error as OAuth has it: RFC 6749, sections 4.1.2.1 and 5.2.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Problem {
+struct OAuthError {
     error: String,
     error_description: String,
 }
 
 impl<'a> Login<'a> {
-    async fn begin(provider: &'a IdentityProvider, nonce: &'a str, tell: Tell<'a>) -> Result<Self, Failure> {
+    async fn begin(provider: &'a IdentityProvider, nonce: &'a str, tell: Prompt<'a>) -> Result<Self, Failure> {
         let issuer = provider.issuer.as_str();
         let service = Service::at(issuer)?;
         let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
@@ -148,7 +148,7 @@ impl<'a> Login<'a> {
 }
 
 fn id_token_of(response: &CoreTokenResponse) -> Result<String, Failure> {
-    let missing = || Problem { error: "no id token".to_owned(), error_description: String::new() };
+    let missing = || OAuthError { error: "no id token".to_owned(), error_description: String::new() };
     Ok(response.id_token().ok_or_else(missing)?.to_string())
 }
 
@@ -169,9 +169,9 @@ impl From<millgrid_http::Failure> for Failure {
     }
 }
 
-impl From<Problem> for Failure {
-    fn from(problem: Problem) -> Self {
-        let Problem { error, error_description } = problem;
+impl From<OAuthError> for Failure {
+    fn from(problem: OAuthError) -> Self {
+        let OAuthError { error, error_description } = problem;
         let more = if error_description.is_empty() { String::new() } else { format!(" ({error_description})") };
         let failure = Self::denied(format!("the identity provider refused the login: {error}{more}"));
         if error == "invalid_client" || error_description.contains("client_secret") {
@@ -193,9 +193,8 @@ where
                 error if error == "expired_token" => {
                     Self::timed_out("the code expired before the login was completed").hint("run the command again")
                 }
-                error => {
-                    Problem { error, error_description: said.error_description().cloned().unwrap_or_default() }.into()
-                }
+                error => OAuthError { error, error_description: said.error_description().cloned().unwrap_or_default() }
+                    .into(),
             },
             RequestTokenError::Request(error) => error.into(),
             RequestTokenError::Parse(error, _) => unexpected(error.to_string()),

@@ -94,7 +94,7 @@ impl Formatter {
         match self.format() {
             Format::Json => json_line(&rows),
             Format::Table | Format::Wide => self.write_table(self.table(rows)),
-            Format::Jsonl | Format::Csv | Format::Id => Part::new(self).add(rows),
+            Format::Jsonl | Format::Csv | Format::Id => PagedList::new(self).add(rows),
         }
     }
 
@@ -120,15 +120,15 @@ impl Formatter {
     }
 }
 
-/// A list that comes page by page. In JSON it is an array, which [`Part::end`] closes.
-pub struct Part {
+/// A list that comes page by page. In JSON it is an array, which [`PagedList::end`] closes.
+pub struct PagedList {
     output: Formatter,
     begun: bool,
     /// The widths of the table's columns so far.
     widths: Vec<usize>,
 }
 
-impl Part {
+impl PagedList {
     /// Begins a list, without writing anything yet.
     pub fn new(output: Formatter) -> Self {
         Self { output, begun: false, widths: Vec::new() }

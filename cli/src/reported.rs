@@ -11,9 +11,9 @@ use crate::{context::Context, outcome, progress, view};
 /// Jobs that one call may name.
 const MAX_JOBS: usize = 1_000;
 /// The timeout for the leader's answer.
-const PATIENCE: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The polling interval while jobs are waited for.
-const PERIOD: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Fills `progress` of the jobs that have tasks on workers; makes no call when there are none.
 pub async fn fill(grid: &client::Grid, jobs: &mut [Job]) {
@@ -46,7 +46,7 @@ pub async fn tell(grid: &client::Grid, jobs: &[u64], context: &Context) -> Infal
     }
     let mut before = Vec::new();
     loop {
-        sleep(PERIOD).await;
+        sleep(POLL_INTERVAL).await;
         let request = ListProgressRequest { job_ids: jobs.to_vec(), index: None, staging: false };
         let Some(now) = list(grid, request).await else { continue };
         for one in now.iter().filter(|one| !before.contains(*one)) {
@@ -61,6 +61,6 @@ pub async fn tell(grid: &client::Grid, jobs: &[u64], context: &Context) -> Infal
 }
 
 async fn list(grid: &client::Grid, request: ListProgressRequest) -> Option<Vec<Progress>> {
-    let answer = timeout(PATIENCE, grid.jobs().progress(request)).await;
+    let answer = timeout(CALL_TIMEOUT, grid.jobs().progress(request)).await;
     Some(answer.ok()?.ok()?.progress)
 }

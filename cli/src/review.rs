@@ -11,7 +11,7 @@ use crate::{
     failure::Failure,
     terminal,
     view::{
-        review::{self, Review},
+        review::{self, JobDetails},
         rows::Failures,
         usage::Usage,
     },
@@ -21,22 +21,22 @@ use crate::{
 const USAGE_PAGES: usize = 5;
 /// The failed tasks whose rows are compared.
 const FAILED_ROWS: usize = 1000;
-/// The largest groups of failures get a sample of a log: so many lines, out of so many bytes at its end.
-const SAMPLES: usize = 8;
+/// The number of failure groups that are shown with the end of a log.
+const SAMPLED_GROUPS: usize = 8;
 const SAMPLE_LINES: usize = 5;
 const SAMPLE_BYTES: usize = 2048;
 /// A sample that takes longer is left out.
-const PATIENCE: Duration = Duration::from_secs(5);
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Fetches usage and log samples. A log that the caller may not read, or that is out of reach, has no sample.
-pub async fn gather(grid: &client::Grid, job: &Job) -> Result<Review, Failure> {
+pub async fn gather(grid: &client::Grid, job: &Job) -> Result<JobDetails, Failure> {
     let indexes =
-        review::largest_first(job).into_iter().take(SAMPLES).filter_map(|group| group.indexes.first().copied());
-    let samples =
-        indexes.map(|index| async move { Some((index, timeout(PATIENCE, sample(grid, job.id, index)).await.ok()??)) });
+        review::largest_first(job).into_iter().take(SAMPLED_GROUPS).filter_map(|group| group.indexes.first().copied());
+    let samples = indexes
+        .map(|index| async move { Some((index, timeout(SAMPLE_TIMEOUT, sample(grid, job.id, index)).await.ok()??)) });
     let (compared, samples) = tokio::join!(compare(grid, job), join_all(samples));
     let (usage, failures) = compared?;
-    Ok(Review { usage, samples: samples.into_iter().flatten().collect(), failures })
+    Ok(JobDetails { usage, samples: samples.into_iter().flatten().collect(), failures })
 }
 
 /// Measures the first tasks that succeeded, and compares their rows with those of the first that failed.

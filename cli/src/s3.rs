@@ -29,8 +29,8 @@ use crate::failure::Failure;
 const PART_BYTES: u64 = 32 << 20;
 /// An upload has at most so many parts, by S3's rules.
 const MAX_PARTS: u64 = 10_000;
-/// Parts on their way at once.
-const PARALLEL: usize = 4;
+/// The number of parts that are transferred concurrently.
+const PARALLEL_PARTS: usize = 4;
 
 /// `s3://bucket/key`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -172,7 +172,7 @@ impl Store {
             let put = self.buckets.send(&to.bucket, put).await.map_err(|error| upload_failure(&error, file, to))?;
             Ok::<_, Failure>(CompletedPart::builder().part_number(number).set_e_tag(put.e_tag).build())
         });
-        stream::iter(parts).buffered(PARALLEL).try_collect().await
+        stream::iter(parts).buffered(PARALLEL_PARTS).try_collect().await
     }
 
     /// Copies an object down with its execute bit, and returns its ETag. The file appears whole, under its name, or not at

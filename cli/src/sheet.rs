@@ -22,9 +22,9 @@ const MAX_SKIPPED: u32 = 2 << 20;
 /// The last line that a header may be on.
 pub const MAX_HEADER_ROW: u64 = 10_000;
 
-/// What the user says about a table; the rest is recognized.
+/// The user's options for a table's format. Unset ones are detected.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Form {
+pub struct FormatOptions {
     /// The character between fields.
     pub delimiter: Option<u8>,
     /// The header's line, from 1.
@@ -60,7 +60,12 @@ pub struct Sheet {
 
 impl Sheet {
     /// Opens a table. A column that differs from a `wanted` name only in case, or by a `#` in front, gets that name.
-    pub fn open(origin: Origin, content: Box<dyn Read>, mut form: Form, wanted: &[&str]) -> Result<Self, Failure> {
+    pub fn open(
+        origin: Origin,
+        content: Box<dyn Read>,
+        mut form: FormatOptions,
+        wanted: &[&str],
+    ) -> Result<Self, Failure> {
         let unreadable = |error| origin.unreadable(&error);
         let (head, mut content) = text::peek(content).map_err(unreadable)?;
         let mut notes = BTreeMap::new();

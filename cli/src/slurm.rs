@@ -81,8 +81,8 @@ fn run(name: &str, words: Vec<String>) -> Result<u8, Failure> {
     // A step may replace this process by its program, so it runs before any thread is started.
     let words = match name {
         "srun" => match step::inside(words)? {
-            step::Ran::Ended(code) => return Ok(code),
-            step::Ran::NotInside(words) => words,
+            step::StepOutcome::Ended(code) => return Ok(code),
+            step::StepOutcome::NotInside(words) => words,
         },
         _ => words,
     };

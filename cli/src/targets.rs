@@ -18,12 +18,12 @@ use crate::{
 };
 
 /// The states of jobs that have not ended.
-pub const UNENDED: &[JobState] = &[JobState::Waiting, JobState::Queued, JobState::Running];
+pub const ACTIVE_STATES: &[JobState] = &[JobState::Waiting, JobState::Queued, JobState::Running];
 /// The states of jobs that have ended.
-pub const ENDED: &[JobState] = &[JobState::Succeeded, JobState::Failed, JobState::Cancelled, JobState::Skipped];
+pub const FINAL_STATES: &[JobState] = &[JobState::Succeeded, JobState::Failed, JobState::Cancelled, JobState::Skipped];
 
 /// Jobs that a confirmation lists.
-const LISTED: usize = 10;
+const SHOWN_JOBS: usize = 10;
 
 /// Selectors or filters, as given.
 #[derive(Debug, Clone, clap::Args)]
@@ -49,7 +49,7 @@ pub struct Targets {
 }
 
 /// The selected jobs.
-pub struct Chosen {
+pub struct SelectedJobs {
     /// Numbers with the tasks of each (none: all). Selectors keep their order; filters give the newest first, so that
     /// dependents come before what they depend on.
     pub jobs: Vec<(u64, Vec<IndexRange>)>,
@@ -64,19 +64,19 @@ impl Targets {
         states: &[JobState],
         grid: &client::Grid,
         context: &Context,
-    ) -> Result<Chosen, Failure> {
+    ) -> Result<SelectedJobs, Failure> {
         let mut jobs = Vec::new();
         for selector in &self.selectors {
             jobs.push((context::job_id(grid, selector.job).await?, selector.tasks.clone()));
         }
         if !jobs.is_empty() {
-            return Ok(Chosen { jobs, by_filter: false });
+            return Ok(SelectedJobs { jobs, by_filter: false });
         }
         let (mut request, mut listed) = (self.request(states)?, Vec::new());
         loop {
             let page = grid.jobs().list(request.clone()).await?;
             jobs.extend(page.jobs.iter().map(|job| (job.id, Vec::new())));
-            listed.extend(page.jobs.into_iter().take(LISTED - listed.len()));
+            listed.extend(page.jobs.into_iter().take(SHOWN_JOBS - listed.len()));
             if page.next_page_token.is_empty() {
                 break;
             }
@@ -87,7 +87,7 @@ impl Targets {
         } else if !self.yes {
             confirm(verb, &listed, jobs.len())?;
         }
-        Ok(Chosen { jobs, by_filter: true })
+        Ok(SelectedJobs { jobs, by_filter: true })
     }
 
     fn request(&self, states: &[JobState]) -> Result<ListJobsRequest, Failure> {
@@ -131,7 +131,7 @@ fn confirm(verb: &str, listed: &[Job], count: usize) -> Result<(), Failure> {
     }
 }
 
-impl Chosen {
+impl SelectedJobs {
     /// Changes each job, writes the results for programs that asked for them, and returns the exit code.
     ///
     /// The first failure ends the command, unless filters found the jobs: any of those may have changed since, so a

@@ -34,10 +34,10 @@ const KEEP_INTERVAL: Duration = Duration::from_secs(3);
 // The files in a tunnel's directory.
 const START_LOCK: &str = "start.lock";
 const SERVER_LOCK: &str = "server.lock";
-const USED: &str = "used";
-const PORT: &str = "port";
-const PROFILE: &str = "profile";
-const LOG: &str = "log";
+const LAST_USED_FILE: &str = "used";
+const PORT_FILE: &str = "port";
+const PROFILE_FILE: &str = "profile";
+const LOG_FILE: &str = "log";
 
 /// The grid at the far end of a tunnel.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,7 +54,7 @@ pub struct Tunnels(Arc<Mutex<BTreeMap<String, String>>>);
 
 /// The line with which a new server tells its parent whether it has a session.
 #[derive(Serialize, Deserialize)]
-enum Started {
+enum StartReport {
     Ready,
     Failed { message: String, hint: String, is_denied: bool },
 }
@@ -115,20 +115,20 @@ impl Target {
     fn ensure_server(&self, directory: &Path) -> Result<u16, Failure> {
         let failed = |error: io::Error| {
             Failure::local(format!("can't open the tunnel to {self}: {error}"))
-                .hint(format!("see `{}`, or remove that directory and try again", directory.join(LOG).display()))
+                .hint(format!("see `{}`, or remove that directory and try again", directory.join(LOG_FILE).display()))
         };
         let create = |name: &str| File::create(directory.join(name)).map_err(failed);
         // Commands that start together wait here for the first one's server.
         let starting = create(START_LOCK)?;
         starting.lock().map_err(failed)?;
-        create(USED)?.set_modified(SystemTime::now()).map_err(failed)?;
+        create(LAST_USED_FILE)?.set_modified(SystemTime::now()).map_err(failed)?;
         let lock = create(SERVER_LOCK)?;
         match lock.try_lock() {
             Err(TryLockError::WouldBlock) => {}
             Err(TryLockError::Error(error)) => return Err(failed(error)),
             Ok(()) => {
                 let started = self.start_server(directory, lock).map_err(failed)?;
-                if let Started::Failed { message, hint, is_denied } = started {
+                if let StartReport::Failed { message, hint, is_denied } = started {
                     let message = format!("can't open the tunnel to {self}: {message}");
                     let failure = if is_denied { Failure::denied(message) } else { Failure::unavailable(message) };
                     return Err(failure.hint(hint));
@@ -139,9 +139,9 @@ impl Target {
     }
 
     /// The server inherits `lock` as its standard input. Without AWS_PROFILE, it gets the profile that last worked.
-    fn start_server(&self, directory: &Path, lock: File) -> io::Result<Started> {
+    fn start_server(&self, directory: &Path, lock: File) -> io::Result<StartReport> {
         let given = env::var("AWS_PROFILE").ok().filter(|profile| !profile.is_empty());
-        let remembered = fs::read_to_string(directory.join(PROFILE)).ok();
+        let remembered = fs::read_to_string(directory.join(PROFILE_FILE)).ok();
         let profile = given.or(remembered.filter(|_| env::var_os("AWS_ACCESS_KEY_ID").is_none()));
         let mut server = Command::new(env::current_exe()?)
             .arg0("millgrid")
@@ -149,22 +149,22 @@ impl Target {
             .envs(profile.iter().map(|profile| ("AWS_PROFILE", profile)))
             .stdin(lock)
             .stdout(Stdio::piped())
-            .stderr(File::create(directory.join(LOG))?)
+            .stderr(File::create(directory.join(LOG_FILE))?)
             .spawn()?;
         let mut line = String::new();
         let read = BufReader::new(server.stdout.take().expect("it was piped")).read_line(&mut line);
         thread::spawn(move || server.wait());
         read?;
         let started = serde_json::from_str(&line).map_err(|_| io::Error::other("its process has ended"))?;
-        if let (Started::Ready, Some(profile)) = (&started, profile) {
-            fs::write(directory.join(PROFILE), profile)?;
+        if let (StartReport::Ready, Some(profile)) = (&started, profile) {
+            fs::write(directory.join(PROFILE_FILE), profile)?;
         }
         Ok(started)
     }
 }
 
 fn read_port(directory: &Path) -> Option<u16> {
-    fs::read_to_string(directory.join(PORT)).ok()?.parse().ok()
+    fs::read_to_string(directory.join(PORT_FILE)).ok()?.parse().ok()
 }
 
 impl FromStr for Target {

@@ -7,11 +7,11 @@ use aws_config::{
     profile::ProfileFileRegionProvider,
 };
 
-use super::{settings, state::Record};
+use super::{settings, state::GridRecord};
 use crate::{aws_error::failed, failure::Failure};
 
 /// Tries of each call; parameters and Auto Scaling have low rate limits.
-const ATTEMPTS: u32 = 5;
+const MAX_CALL_ATTEMPTS: u32 = 5;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The caller's account.
@@ -38,7 +38,7 @@ impl Account {
 
     /// The account of an existing grid. With another account's credentials, Terraform would conclude that the grid is
     /// gone, and forget it.
-    pub async fn of(record: &Record) -> Result<Self, Failure> {
+    pub async fn of(record: &GridRecord) -> Result<Self, Failure> {
         let account = Self::identify(&record.settings.region).await?;
         if account.id == record.account {
             return Ok(account);
@@ -74,7 +74,7 @@ pub fn profile() -> Option<String> {
 fn access(region: &str) -> millgrid_aws::Access {
     millgrid_aws::Access {
         region: Some(region.to_owned()),
-        attempts: ATTEMPTS,
+        attempts: MAX_CALL_ATTEMPTS,
         attempt_timeout: Some(ATTEMPT_TIMEOUT),
         ..millgrid_aws::Access::default()
     }

@@ -7,7 +7,7 @@ use tokio::{sync::OnceCell, time::Instant};
 
 use super::{
     certificates,
-    state::{self, Record, StateDirectory},
+    state::{self, GridRecord, StateDirectory},
     terraform::Outputs,
 };
 use crate::{
@@ -30,13 +30,13 @@ pub struct Connection {
 }
 
 /// The tunnel to a grid.
-pub fn tunnel(state: &StateDirectory, record: &Record) -> Target {
+pub fn tunnel(state: &StateDirectory, record: &GridRecord) -> Target {
     Target { region: record.settings.region.clone(), grid: state.name.clone() }
 }
 
 impl Connection {
     /// Renews the admin's certificate if that is due.
-    pub fn new(state: &StateDirectory, record: &Record, outputs: &Outputs) -> Result<Self, Failure> {
+    pub fn new(state: &StateDirectory, record: &GridRecord, outputs: &Outputs) -> Result<Self, Failure> {
         certificates::ensure_admin(state, &record.admin)?;
         let endpoint = outputs.public_endpoint.clone().unwrap_or_else(|| tunnel(state, record).to_string());
         Ok(Self { endpoint, files: certificates::admin_files(state), grid: OnceCell::new() })
@@ -44,7 +44,7 @@ impl Connection {
 
     /// As [`Self::new`], but through the tunnel if the public load balancer doesn't answer, as when the user's address is
     /// no longer allowed. Fails unless the grid answers.
-    pub async fn any(state: &StateDirectory, record: &Record, outputs: &Outputs) -> Result<Self, Failure> {
+    pub async fn any(state: &StateDirectory, record: &GridRecord, outputs: &Outputs) -> Result<Self, Failure> {
         let usual = Self::new(state, record, outputs)?;
         let Err(failure) = usual.status().await else { return Ok(usual) };
         if outputs.public_endpoint.is_none() {

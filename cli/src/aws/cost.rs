@@ -7,7 +7,7 @@ use crate::view::counted;
 
 const HOURS_PER_MONTH: f64 = 730.0;
 // US dollars per hour.
-const INSTANCES: [(&str, f64); 2] = [("t3.medium", 0.0416), ("t4g.medium", 0.0336)];
+const INSTANCE_PRICES: [(&str, f64); 2] = [("t3.medium", 0.0416), ("t4g.medium", 0.0336)];
 const NAT_GATEWAY: f64 = 0.045;
 const LOAD_BALANCER: f64 = 0.0225;
 const PUBLIC_ADDRESS: f64 = 0.005;
@@ -17,7 +17,7 @@ const MONITORING: f64 = 7.0;
 
 /// One line of the estimate.
 #[derive(Debug, Serialize)]
-pub struct Item {
+pub struct CostItem {
     /// What is paid for.
     pub item: String,
     /// Whole US dollars; `None` if the price is unknown.
@@ -25,12 +25,14 @@ pub struct Item {
 }
 
 /// Everything that costs money while no job runs.
-pub fn idle(facts: &Facts) -> Vec<Item> {
-    let item =
-        |item: String, dollars: Option<f64>| Item { item, dollars_per_month: dollars.map(|sum| sum.round() as u32) };
+pub fn idle(facts: &Facts) -> Vec<CostItem> {
+    let item = |item: String, dollars: Option<f64>| CostItem {
+        item,
+        dollars_per_month: dollars.map(|sum| sum.round() as u32),
+    };
     let hourly = |count: u32, price: f64| f64::from(count) * price * HOURS_PER_MONTH;
     let coordinators = &facts.coordinators;
-    let price = INSTANCES.iter().find(|(name, _)| *name == coordinators.instance_type);
+    let price = INSTANCE_PRICES.iter().find(|(name, _)| *name == coordinators.instance_type);
     let disk_gib = coordinators.count * coordinators.disk_gib;
     let mut items = vec![
         item(
@@ -57,7 +59,7 @@ pub fn idle(facts: &Facts) -> Vec<Item> {
 }
 
 /// The sum of the known prices.
-pub fn total(items: &[Item]) -> u32 {
+pub fn total(items: &[CostItem]) -> u32 {
     items.iter().filter_map(|item| item.dollars_per_month).sum()
 }
 

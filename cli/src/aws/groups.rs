@@ -13,7 +13,7 @@ use crate::{aws_error::failed, failure::Failure};
 /// The most groups that one call can name.
 const GROUPS_PER_CALL: usize = 50;
 /// The number of recent activities that are searched for a launch.
-const ACTIVITIES: i32 = 10;
+const SEARCHED_ACTIVITIES: i32 = 10;
 
 /// The groups of one grid. Each is called by the name of its coordinator or pool.
 pub struct Groups {
@@ -72,7 +72,7 @@ impl Groups {
     pub async fn launch_failure(&self, member: &str, since: SystemTime) -> Option<String> {
         use ScalingActivityStatusCode::{Cancelled, Failed, Successful};
         let call = self.scaling.describe_scaling_activities().auto_scaling_group_name(self.name(member));
-        let found = call.max_records(ACTIVITIES).send().await.ok()?;
+        let found = call.max_records(SEARCHED_ACTIVITIES).send().await.ok()?;
         let is_finished =
             |activity: &&types::Activity| matches!(activity.status_code(), Some(Successful | Failed | Cancelled));
         let latest = found.activities().iter().find(is_finished)?;

@@ -17,7 +17,7 @@ const GLIBC_MINOR: u32 = 34;
 /// The largest program that is read.
 const MAX_PROGRAM_BYTES: usize = 2 << 30;
 
-const USE_RELEASE: &str = "unpack a Linux release of Millgrid, and pass its `bin` directory as `--programs`";
+const RELEASE_HINT: &str = "unpack a Linux release of Millgrid, and pass its `bin` directory as `--programs`";
 
 /// A directory with all programs, which Amazon Linux can run.
 #[derive(Debug)]
@@ -43,14 +43,14 @@ impl Programs {
         let architectures: Vec<_> = NAMES.iter().map(|name| check(&directory.join(name))).collect::<Result<_, _>>()?;
         if architectures.iter().any(|other| *other != architectures[0]) {
             let message = format!("the programs in `{}` are for different architectures", directory.display());
-            return Err(Failure::usage("", message).hint(USE_RELEASE));
+            return Err(Failure::usage("", message).hint(RELEASE_HINT));
         }
         Ok(Self { directory, architecture: architectures[0] })
     }
 }
 
 fn check(path: &Path) -> Result<Architecture, Failure> {
-    let unusable = |problem: &str| Failure::usage("", format!("`{}` {problem}", path.display())).hint(USE_RELEASE);
+    let unusable = |problem: &str| Failure::usage("", format!("`{}` {problem}", path.display())).hint(RELEASE_HINT);
     if !path.is_file() {
         return Err(unusable("is missing"));
     }
@@ -62,7 +62,7 @@ fn check(path: &Path) -> Result<Architecture, Failure> {
     let (machine, glibc_minor) = inspect(&content).map_err(|_| unusable("is not a Linux program"))?;
     if glibc_minor > GLIBC_MINOR {
         let problem = format!("needs glibc 2.{glibc_minor}, but Amazon Linux 2023 has 2.{GLIBC_MINOR}");
-        return Err(unusable(&problem).hint(format!("build on Debian 12 or Ubuntu 22.04, or {USE_RELEASE}")));
+        return Err(unusable(&problem).hint(format!("build on Debian 12 or Ubuntu 22.04, or {RELEASE_HINT}")));
     }
     match machine {
         abi::EM_X86_64 => Ok(Architecture::Amd64),

@@ -29,9 +29,9 @@ const FAMILIES: [(&str, &[&str], &str, Option<&str>); 10] = [
     ("High Memory", &["u"], "L-43DA4232", None),
 ];
 
-/// What a grid needs of one quota.
+/// A grid's demand on one quota.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Need {
+pub struct QuotaDemand {
     service: &'static str,
     code: &'static str,
     name: String,
@@ -49,13 +49,13 @@ pub struct Need {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum QuotaVerdict {
     Enough,
     LimitsPools(String),
     TooLow(String),
 }
 
-impl Need {
+impl QuotaDemand {
     /// The VPC of a new grid, in a region that has `existing` ones.
     pub fn vpc(existing: u32) -> Self {
         Self::counted("vpc", "L-F678F1CE", "VPCs per Region", "VPCs", 1, existing)
@@ -106,25 +106,25 @@ impl Need {
         needs.into_values().map(|(need, spare)| Self { required: need.required + spare, ..need }).collect()
     }
 
-    fn judge(&self, limit: u32, others: u32) -> Verdict {
+    fn judge(&self, limit: u32, others: u32) -> QuotaVerdict {
         let Self { name, code, unit, required, wanted, .. } = self;
         let taken = if others > 0 { format!(", of which {others} are in use") } else { String::new() };
         let quota = format!("the quota \"{name}\" ({code}) is {limit} {unit}{taken}");
         let (free, users) = (limit.saturating_sub(others), self.users.join(" and "));
         if free < *required {
-            Verdict::TooLow(format!("{quota}, but the grid needs {required} for {users}"))
+            QuotaVerdict::TooLow(format!("{quota}, but the grid needs {required} for {users}"))
         } else if free < *wanted {
-            Verdict::LimitsPools(format!(
+            QuotaVerdict::LimitsPools(format!(
                 "{quota}, so pools can't reach their maximum, which takes {wanted} for {users}"
             ))
         } else {
-            Verdict::Enough
+            QuotaVerdict::Enough
         }
     }
 }
 
 /// Fails if a quota is too low and `is_strict`. Warns if one limits the pools, or can't be read.
-pub async fn check(account: &Account, needs: &[Need], is_strict: bool, console: Console) -> Result<(), Failure> {
+pub async fn check(account: &Account, needs: &[QuotaDemand], is_strict: bool, console: Console) -> Result<(), Failure> {
     let (mut problems, mut requests) = (Vec::new(), Vec::new());
     for need in needs {
         let quota = match read_quota(account, need).await {
@@ -152,12 +152,12 @@ pub async fn check(account: &Account, needs: &[Need], is_strict: bool, console: 
             others + need.wanted
         );
         match need.judge(limit as u32, others) {
-            Verdict::Enough => {}
-            Verdict::TooLow(problem) if is_strict => {
+            QuotaVerdict::Enough => {}
+            QuotaVerdict::TooLow(problem) if is_strict => {
                 problems.push(problem);
                 requests.push(request);
             }
-            Verdict::TooLow(problem) | Verdict::LimitsPools(problem) => {
+            QuotaVerdict::TooLow(problem) | QuotaVerdict::LimitsPools(problem) => {
                 console.warn(&format!("{problem}; raise it with {request}"));
             }
         }
@@ -184,7 +184,7 @@ fn vcpu_quota(instance_type: &str, spot: bool) -> Option<(&'static str, String)>
     }
 }
 
-async fn read_quota(account: &Account, need: &Need) -> Result<ServiceQuota, Failure> {
+async fn read_quota(account: &Account, need: &QuotaDemand) -> Result<ServiceQuota, Failure> {
     let quotas = aws_sdk_servicequotas::Client::new(&account.config);
     let quota = match quotas.get_service_quota().service_code(need.service).quota_code(need.code).send().await {
         Ok(applied) => applied.quota,
@@ -233,18 +233,23 @@ mod tests {
     #[test]
     fn coordinators_and_one_worker_must_fit_beside_what_others_use() {
         let mut facts = Facts::example();
-        let [on_demand, spot] = &Need::vcpus(&facts, &BTreeMap::new())[..] else { panic!("there are two markets") };
+        let [on_demand, spot] = &QuotaDemand::vcpus(&facts, &BTreeMap::new())[..] else {
+            panic!("there are two markets")
+        };
         let refusal = "the quota \"Running On-Demand Standard instances\" (L-1216C47A) is 5 vCPUs, but the grid needs 6 \
                        for the coordinators";
-        assert_eq!(on_demand.judge(5, 0), Verdict::TooLow(refusal.to_owned()));
-        assert_eq!(on_demand.judge(6, 0), Verdict::Enough);
-        assert!(matches!(on_demand.judge(32, 28), Verdict::TooLow(_)));
-        assert!(matches!((spot.judge(3, 0), spot.judge(5, 0)), (Verdict::TooLow(_), Verdict::LimitsPools(_))));
+        assert_eq!(on_demand.judge(5, 0), QuotaVerdict::TooLow(refusal.to_owned()));
+        assert_eq!(on_demand.judge(6, 0), QuotaVerdict::Enough);
+        assert!(matches!(on_demand.judge(32, 28), QuotaVerdict::TooLow(_)));
+        assert!(matches!(
+            (spot.judge(3, 0), spot.judge(5, 0)),
+            (QuotaVerdict::TooLow(_), QuotaVerdict::LimitsPools(_))
+        ));
 
         facts.pools.get_mut("cpu").unwrap().spot = false;
         let instances = vec![Instance { id: String::new(), in_service: true, version: String::new() }];
         let groups = ["c1", "cpu"].map(|name| (name.to_owned(), Group { desired: 1, instances: instances.clone() }));
-        let needs = Need::vcpus(&facts, &groups.into());
+        let needs = QuotaDemand::vcpus(&facts, &groups.into());
         assert_eq!(needs.iter().map(|need| (need.required, need.wanted, need.own)).collect::<Vec<_>>(), [(10, 46, 6)]);
     }
 }

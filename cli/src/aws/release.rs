@@ -18,14 +18,14 @@ use crate::{failure::Failure, files};
 
 /// The time of all files, 2020-01-01. The same programs must give the same archive, or `upgrade` would replace machines
 /// for nothing.
-const MODIFIED: u64 = 1_577_836_800;
+const FIXED_MTIME: u64 = 1_577_836_800;
 
 /// Writes the archive into the root module's directory, and returns its SHA-256.
 pub fn pack(programs: &Programs, root: &Path) -> Result<String, Failure> {
     let unfinished = root.join(release_file("unfinished"));
     let pack = || {
         files::create_private_directory(unfinished.parent().unwrap_or(root))?;
-        let file = Hashed { file: File::create(&unfinished)?, hash: Sha256::new() };
+        let file = HashingWriter { file: File::create(&unfinished)?, hash: Sha256::new() };
         let mut archive = tar::Builder::new(BufWriter::new(GzEncoder::new(file, Compression::fast())));
         for name in NAMES {
             let program = File::open(programs.directory.join(name))?;
@@ -34,7 +34,8 @@ pub fn pack(programs: &Programs, root: &Path) -> Result<String, Failure> {
         for file in embedded::below("packer") {
             append(&mut archive, file.path, file.is_script(), file.content.len() as u64, file.content)?;
         }
-        let Hashed { file, hash } = archive.into_inner()?.into_inner().map_err(|error| error.into_error())?.finish()?;
+        let HashingWriter { file, hash } =
+            archive.into_inner()?.into_inner().map_err(|error| error.into_error())?.finish()?;
         file.sync_all()?;
         let sha256 = hex::encode(hash.finalize());
         fs::rename(&unfinished, root.join(release_file(&sha256))).map(|()| sha256)
@@ -63,19 +64,19 @@ fn append(
     let mut header = tar::Header::new_gnu();
     header.set_size(size);
     header.set_mode(if is_executable { 0o755 } else { 0o644 });
-    header.set_mtime(MODIFIED);
+    header.set_mtime(FIXED_MTIME);
     header.set_uid(0);
     header.set_gid(0);
     archive.append_data(&mut header, path, content)
 }
 
 /// A file, and the hash of what was written to it.
-struct Hashed {
+struct HashingWriter {
     file: File,
     hash: Sha256,
 }
 
-impl Write for Hashed {
+impl Write for HashingWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.file.write(bytes)?;
         self.hash.update(&bytes[..written]);

@@ -31,9 +31,9 @@ pub struct Rollout<'a> {
     outdated: BTreeSet<String>,
 }
 
-/// What is known about one coordinator.
+/// The status of one coordinator.
 #[derive(Debug)]
-enum Slot {
+enum CoordinatorStatus {
     /// Its group wants no instance, and has none left.
     Stopped,
     /// Its instance is launching or terminating.
@@ -168,32 +168,32 @@ impl<'a> Rollout<'a> {
         stopped: &BTreeSet<String>,
         healthy: &[&str],
         leader: &str,
-    ) -> Slot {
+    ) -> CoordinatorStatus {
         match groups.get(name).map(|group| (group.desired, &group.instances[..])) {
-            Some((0, [])) => Slot::Stopped,
-            Some((1, [only])) if only.in_service && !stopped.contains(&only.id) => Slot::Running {
+            Some((0, [])) => CoordinatorStatus::Stopped,
+            Some((1, [only])) if only.in_service && !stopped.contains(&only.id) => CoordinatorStatus::Running {
                 instance: only.id.clone(),
                 is_outdated: self.outdated.contains(&only.id),
                 is_healthy: healthy.contains(&name),
                 leads: leader == name,
             },
-            _ => Slot::Changing,
+            _ => CoordinatorStatus::Changing,
         }
     }
 }
 
 /// A coordinator is replaced only while both others are healthy, and the leader last.
-fn next_action(slots: &[Slot; 3]) -> Action {
+fn next_action(slots: &[CoordinatorStatus; 3]) -> Action {
     let named = || COORDINATORS.into_iter().zip(slots);
-    if let Some((coordinator, _)) = named().find(|(_, slot)| matches!(slot, Slot::Stopped)) {
+    if let Some((coordinator, _)) = named().find(|(_, slot)| matches!(slot, CoordinatorStatus::Stopped)) {
         return Action::Start(coordinator);
     }
     let unhealthy: Vec<&str> = named()
-        .filter(|(_, slot)| !matches!(slot, Slot::Running { is_healthy: true, .. }))
+        .filter(|(_, slot)| !matches!(slot, CoordinatorStatus::Running { is_healthy: true, .. }))
         .map(|(coordinator, _)| coordinator)
         .collect();
     let replaceable = named().filter_map(|(coordinator, slot)| match slot {
-        Slot::Running { instance, is_outdated: true, leads, .. }
+        CoordinatorStatus::Running { instance, is_outdated: true, leads, .. }
             if unhealthy.iter().all(|name| *name == coordinator) =>
         {
             Some((*leads, coordinator, instance))
@@ -213,9 +213,9 @@ mod tests {
 
     fn action(slots: [&str; 3]) -> Action {
         next_action(&slots.map(|words| match words {
-            "stopped" => Slot::Stopped,
-            "changing" => Slot::Changing,
-            _ => Slot::Running {
+            "stopped" => CoordinatorStatus::Stopped,
+            "changing" => CoordinatorStatus::Changing,
+            _ => CoordinatorStatus::Running {
                 instance: String::new(),
                 is_outdated: words.contains("old"),
                 is_healthy: !words.contains("silent"),

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::settings::Settings;
 use crate::{failure::Failure, files, user_state};
 
-const RECORD: &str = "grid.json";
+const RECORD_FILE: &str = "grid.json";
 
 /// The state directory of a grid, which need not exist.
 #[derive(Debug, Clone)]
@@ -26,9 +26,9 @@ pub struct Lock {
     _directory: File,
 }
 
-/// What is known about a grid. It is written before anything in AWS changes.
+/// A grid's stored settings and phase. The record is written before anything in AWS changes.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Record {
+pub struct GridRecord {
     /// The AWS account's ID.
     pub account: String,
     /// The value of AWS_PROFILE when the grid was created.
@@ -133,8 +133,8 @@ impl StateDirectory {
     }
 
     /// The grid's record; `None` if nothing was created yet.
-    pub fn read(&self) -> Result<Option<Record>, Failure> {
-        let path = self.path.join(RECORD);
+    pub fn read(&self) -> Result<Option<GridRecord>, Failure> {
+        let path = self.path.join(RECORD_FILE);
         let damaged = |problem: String| {
             Failure::conflict(format!("`{}` {problem}", path.display()))
                 .hint("restore it from your backup, or use the `millgrid` that wrote it; don't delete the directory")
@@ -147,11 +147,11 @@ impl StateDirectory {
     }
 
     /// The record of a grid that must exist.
-    pub fn require(&self) -> Result<Record, Failure> {
+    pub fn require(&self) -> Result<GridRecord, Failure> {
         self.read()?.ok_or_else(|| {
             let parent = self.path.parent().unwrap_or(&self.path);
             let entries = fs::read_dir(parent).into_iter().flatten().flatten();
-            let grids = entries.filter(|entry| entry.path().join(RECORD).exists());
+            let grids = entries.filter(|entry| entry.path().join(RECORD_FILE).exists());
             let mut known: Vec<String> = grids.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
             known.sort();
             let hint = if known.is_empty() {
@@ -164,9 +164,9 @@ impl StateDirectory {
     }
 
     /// Stores the record with this phase.
-    pub fn enter(&self, record: &mut Record, phase: Phase) -> Result<(), Failure> {
+    pub fn enter(&self, record: &mut GridRecord, phase: Phase) -> Result<(), Failure> {
         record.phase = phase;
-        write_json(&self.path.join(RECORD), record)
+        write_json(&self.path.join(RECORD_FILE), record)
     }
 
     /// Removes the directory of a grid that was only planned.

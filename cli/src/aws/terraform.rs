@@ -38,10 +38,10 @@ use super::{
 use crate::{failure::Failure, files};
 
 /// The file of the variables that `millgrid aws` sets.
-pub const VARIABLES: &str = "terraform.tfvars.json";
+pub const VARIABLES_FILE: &str = "terraform.tfvars.json";
 /// The file in which Terraform pins the provider's version.
 pub const PROVIDER_LOCK: &str = ".terraform.lock.hcl";
-const PLAN: &str = "plan.bin";
+const PLAN_FILE: &str = "plan.bin";
 const APPLY_LOG: &str = "apply.log";
 
 const PROGRAMS: [&str; 2] = ["terraform", "tofu"];
@@ -56,7 +56,7 @@ pub struct Terraform {
 }
 
 /// A running Terraform, which is asked to stop cleanly if its command is interrupted.
-struct Running(Child);
+struct TerraformProcess(Child);
 
 impl Terraform {
     /// Finds Terraform, or else OpenTofu, on the PATH.
@@ -115,7 +115,7 @@ impl Terraform {
     /// Plans with these variables and options, for [`Self::apply`].
     pub async fn plan(&self, variables: &Value, options: &[&str]) -> Result<Plan, Failure> {
         let _step = self.console.step("Planning");
-        write_json(&self.root.join(VARIABLES), variables)?;
+        write_json(&self.root.join(VARIABLES_FILE), variables)?;
         self.run_plan(&self.root, options).await?.succeeded("plan")?;
         Plan::parse(self.show_plan(&self.root).await?)
     }
@@ -154,21 +154,21 @@ impl Terraform {
                 step.show(&format!("[{done}/{total}] {activity}"));
             }
         };
-        let log = self.run(&self.root, &["apply", "-json", PLAN], &self.root.join(log), show).await?;
+        let log = self.run(&self.root, &["apply", "-json", PLAN_FILE], &self.root.join(log), show).await?;
         self.state().sync()?;
         log.succeeded("apply")
     }
 
     async fn run_plan(&self, directory: &Path, options: &[&str]) -> Result<Log, Failure> {
-        let plan = directory.join(PLAN);
+        let plan = directory.join(PLAN_FILE);
         files::if_there(fs::remove_file(&plan)).map_err(|error| Failure::file("remove", &plan, &error))?;
-        let arguments = [&["plan", "-json", "-lock-timeout=60s", "-out", PLAN][..], options].concat();
+        let arguments = [&["plan", "-json", "-lock-timeout=60s", "-out", PLAN_FILE][..], options].concat();
         self.run(directory, &arguments, &directory.join("plan.log"), |_| {}).await
     }
 
     async fn show_plan(&self, directory: &Path) -> Result<Value, Failure> {
         let mut show = command(self.program);
-        let output = show.args(["show", "-no-color", "-json", PLAN]).current_dir(directory).output().await;
+        let output = show.args(["show", "-no-color", "-json", PLAN_FILE]).current_dir(directory).output().await;
         let output = output.map_err(|error| self.cannot_run(&error))?;
         serde_json::from_slice(&output.stdout).map_err(|_| {
             let said = String::from_utf8_lossy(&output.stderr);
@@ -190,7 +190,7 @@ impl Terraform {
         let mut terraform = command(self.program);
         terraform.args(arguments).current_dir(directory).process_group(0);
         terraform.stderr(output.try_clone().map_err(unwritable)?).stdout(output);
-        let mut running = Running(terraform.spawn().map_err(|error| self.cannot_run(&error))?);
+        let mut running = TerraformProcess(terraform.spawn().map_err(|error| self.cannot_run(&error))?);
         let mut log = Log::new(self.program, path);
         loop {
             let ended = tokio::time::timeout(LOG_INTERVAL, running.0.wait()).await.ok();
@@ -221,7 +221,7 @@ fn command(program: &str) -> Command {
     command
 }
 
-impl Drop for Running {
+impl Drop for TerraformProcess {
     fn drop(&mut self) {
         // A child that has been waited for has no ID any more.
         if let Some(group) = self.0.id().and_then(|id| Pid::from_raw(id as i32)) {

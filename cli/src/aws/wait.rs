@@ -61,7 +61,7 @@ pub async fn until_ready(
             Ok(None) => return Ok(()),
             Ok(Some(progress)) => progress,
             // Waiting doesn't grant an AWS permission.
-            Err(failure @ Failure::Said(_)) if failure.exit_code() == 4 => return Err(failure),
+            Err(failure @ Failure::Local(_)) if failure.exit_code() == 4 => return Err(failure),
             Err(failure) => format!("no answer yet, which is normal while they boot ({failure})"),
         };
         if Instant::now() >= deadline {

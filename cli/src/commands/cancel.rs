@@ -7,7 +7,7 @@ use crate::{
     failure::Failure,
     grammar::numbers,
     submission::build::proto_duration,
-    targets::{Targets, UNENDED},
+    targets::{ACTIVE_STATES, Targets},
     view::counted,
 };
 
@@ -60,5 +60,5 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
         }
         Ok(answer.job.unwrap_or_default())
     };
-    args.targets.choose("cancel", UNENDED, &grid, context).await?.change(context, cancel).await
+    args.targets.choose("cancel", ACTIVE_STATES, &grid, context).await?.change(context, cancel).await
 }

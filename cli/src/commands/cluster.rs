@@ -30,11 +30,11 @@ use crate::{
     },
 };
 
-const HISTORY: &str = "Show, or set, how long ended jobs stay in memory before they move to the history.
+const HISTORY_HELP: &str = "Show, or set, how long ended jobs stay in memory before they move to the history.
 
 ls, show, logs, explain, wait and --after still find jobs in the history, but you can't retry them.";
-const ADDED: &str = "may join for ten minutes: start it with `join` in its configuration";
-const REPLACED: &str = "can be replaced now: start a new coordinator with this name within ten minutes";
+const ADDED_MESSAGE: &str = "may join for ten minutes: start it with `join` in its configuration";
+const REPLACED_MESSAGE: &str = "can be replaced now: start a new coordinator with this name within ten minutes";
 
 /// The verbs of cluster.
 #[derive(Debug, Clone, clap::Subcommand)]
@@ -83,7 +83,7 @@ pub enum Verb {
     /// Save the grid's state on S3 now: the same as `cluster backup now`
     Snapshot,
     /// Show, or set, how long ended jobs stay in memory before they move to the history
-    #[command(long_about = HISTORY, before_help = "Example:
+    #[command(long_about = HISTORY_HELP, before_help = "Example:
   millgrid cluster history --keep 30d --keep-jobs 5000000")]
     History {
         /// Move jobs that ended longer ago than this; 0 moves them at once
@@ -180,8 +180,8 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
     match verb {
         Verb::Status => status(context).await,
         Verb::TransferLeader { member } => transfer(member.unwrap_or_default(), context).await,
-        Verb::Add { name } => change(name, Change::Add, ADDED, context).await,
-        Verb::Replace { name } => change(name, Change::Replace, REPLACED, context).await,
+        Verb::Add { name } => change(name, Change::Add, ADDED_MESSAGE, context).await,
+        Verb::Replace { name } => change(name, Change::Replace, REPLACED_MESSAGE, context).await,
         Verb::Remove { name } => change(name, Change::Remove, "was removed", context).await,
         Verb::Backup(Backups::Now) | Verb::Snapshot => {
             let made = context.grid()?.cluster().create_backup(CreateBackupRequest {}).await?;
@@ -226,14 +226,14 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
 }
 
 /// Says which files were written.
-fn written(files: Result<identity::Files, identity::Problem>, context: &Context) -> Result<(), Failure> {
+fn written(files: Result<identity::Files, identity::AuthorityError>, context: &Context) -> Result<(), Failure> {
     #[derive(Serialize)]
-    struct Written {
+    struct CertificatePaths {
         cert: String,
         key: String,
     }
     let files = files?;
-    let written = Written { cert: files.cert.display().to_string(), key: files.key.display().to_string() };
+    let written = CertificatePaths { cert: files.cert.display().to_string(), key: files.key.display().to_string() };
     context.output.one(&written, &written.cert, || vec![written.cert.clone(), written.key.clone()])
 }
 
@@ -255,12 +255,12 @@ async fn status(context: &Context) -> Result<(), Failure> {
 /// Changes the members by hand, and says what comes of it.
 async fn change(name: String, change: Change, then: &str, context: &Context) -> Result<(), Failure> {
     #[derive(Serialize)]
-    struct Changed {
+    struct MemberChangeReport {
         member: String,
     }
     let request = ChangeMembersRequest { member: name.clone(), change: change.into() };
     context.grid()?.cluster().change_members(request).await?;
-    let changed = Changed { member: name };
+    let changed = MemberChangeReport { member: name };
     context.output.one(&changed, &changed.member, || format!("{} {then}", changed.member))
 }
 

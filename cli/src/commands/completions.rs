@@ -13,14 +13,14 @@ use crate::{
     globals::Globals,
     grammar::words::Word,
     output,
-    targets::{ENDED, UNENDED},
+    targets::{ACTIVE_STATES, FINAL_STATES},
 };
 
 /// The longest that a press of Tab waits for the grid, unless a timeout is given.
-const PATIENCE: Duration = Duration::from_secs(1);
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The first line of the function that clap writes for bash and for zsh.
-const FUNCTION: &str = "_millgrid() {\n";
+const FUNCTION_HEADER: &str = "_millgrid() {\n";
 
 /// Arguments of completions.
 #[derive(Debug, Clone, clap::Args)]
@@ -49,8 +49,12 @@ pub async fn run(args: &Args, command: &mut Command) -> Result<(), Failure> {
     clap_complete::generate(args.shell, command, "millgrid", &mut script);
     let script = String::from_utf8_lossy(&script).into_owned();
     let script = match args.shell {
-        Shell::Bash => script.replacen(FUNCTION, &[FUNCTION, include_str!("completions/jobs.bash")].concat(), 1),
-        Shell::Zsh => script.replacen(FUNCTION, &[FUNCTION, include_str!("completions/jobs.zsh")].concat(), 1),
+        Shell::Bash => {
+            script.replacen(FUNCTION_HEADER, &[FUNCTION_HEADER, include_str!("completions/jobs.bash")].concat(), 1)
+        }
+        Shell::Zsh => {
+            script.replacen(FUNCTION_HEADER, &[FUNCTION_HEADER, include_str!("completions/jobs.zsh")].concat(), 1)
+        }
         Shell::Fish => script + include_str!("completions/jobs.fish"),
         _ => script,
     };
@@ -77,10 +81,10 @@ async fn print_jobs(args: &Args) -> Result<(), Failure> {
     let globals = parser.try_get_matches_from(&args.words).and_then(|matches| Globals::from_arg_matches(&matches));
     let globals = globals.map_err(|error| Failure::usage("", diagnosis::of(&error).0))?;
     let context = Context::new(
-        Globals { quiet: true, timeout: globals.timeout.or(Some(PATIENCE)), ..globals },
+        Globals { quiet: true, timeout: globals.timeout.or(Some(COMPLETION_TIMEOUT)), ..globals },
         crate::dev::DEFAULT_GRID,
     )?;
-    let states = UNENDED.iter().chain(ENDED).copied().map(i32::from).collect();
+    let states = ACTIVE_STATES.iter().chain(FINAL_STATES).copied().map(i32::from).collect();
     for job in context.grid()?.jobs().list(ListJobsRequest { states, ..ListJobsRequest::default() }).await?.jobs {
         let about = format!("{} {}", job.state().word().unwrap_or_default(), job.name);
         match args.shell {

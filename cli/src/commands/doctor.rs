@@ -26,13 +26,13 @@ use crate::{
 };
 
 /// The timeout of each call to one coordinator.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A larger clock skew is reported: certificates and the times of jobs depend on the clock.
-const CLOCK: Duration = Duration::from_secs(5);
+const CLOCK_SKEW_THRESHOLD: Duration = Duration::from_secs(5);
 /// A higher latency to a coordinator is reported.
-const SLOW: Duration = Duration::from_millis(200);
+const LATENCY_THRESHOLD: Duration = Duration::from_millis(200);
 /// The next step when a quorum is lost.
-const RECOVER: &str = "start the coordinators that are down, and check their peer ports; if most disks are lost for good, \
+const RECOVERY_HINT: &str = "start the coordinators that are down, and check their peer ports; if most disks are lost for good, \
                        run `millgrid-coordinator recover` on a coordinator that still has its disk";
 
 /// Optional checks.
@@ -112,7 +112,7 @@ async fn coordinator(settings: &client::Settings, endpoint: &str, all_down: &mut
         return Finding::wrong(endpoint, "not a valid URL", "write https://HOST:7070");
     };
     let began = Instant::now();
-    let addresses = match timeout(PATIENCE, lookup_host(host)).await {
+    let addresses = match timeout(CALL_TIMEOUT, lookup_host(host)).await {
         Ok(Ok(found)) => found.collect::<Vec<_>>(),
         Ok(Err(error)) => {
             return Finding::wrong(endpoint, format!("no address: {error}"), "check this machine's DNS");
@@ -121,10 +121,10 @@ async fn coordinator(settings: &client::Settings, endpoint: &str, all_down: &mut
     };
     let (looked_up, began) = (began.elapsed(), Instant::now());
     for address in &addresses {
-        let why = match timeout(PATIENCE, TcpStream::connect(address)).await {
+        let why = match timeout(CALL_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(_)) => continue,
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("no answer within {} s", PATIENCE.as_secs()),
+            Err(_) => format!("no answer within {} s", CALL_TIMEOUT.as_secs()),
         };
         let advice = "is it running? check its machine, the security groups and the load balancer's targets";
         return Finding::wrong(endpoint, format!("{address}: {why}"), advice);
@@ -147,7 +147,7 @@ fn host_of(endpoint: &str) -> Option<(String, u16)> {
 async fn ask(settings: &client::Settings, endpoint: &str) -> Result<Member, client::Error> {
     let alone = client::Settings {
         endpoints: vec![endpoint.to_owned()],
-        timeout: PATIENCE,
+        timeout: CALL_TIMEOUT,
         known_clusters: None,
         ..settings.clone()
     };
@@ -165,13 +165,13 @@ fn judge(endpoint: &str, member: &Member, asked: SystemTime, took: Duration) -> 
         let (before, after) = (asked.duration_since(theirs), theirs.duration_since(SystemTime::now()));
         before.or(after).unwrap_or_default()
     });
-    if let Some(off) = off.filter(|off| *off > CLOCK) {
+    if let Some(off) = off.filter(|off| *off > CLOCK_SKEW_THRESHOLD) {
         let detail = format!("{name} answers, but its clock differs from this machine's by {}", duration::short(off));
         return Finding::doubtful(endpoint, detail, "synchronize both clocks with NTP");
     }
     let (ours, theirs) = (env!("BUILD_RELEASE"), crate::view::cluster::release(&member.version, &member.commit));
     let detail = format!("{name} answers, release {theirs}; {} ms away", took.as_millis());
-    if took > SLOW {
+    if took > LATENCY_THRESHOLD {
         return Finding::doubtful(endpoint, detail, "latency is high; check DNS and the network");
     }
     if member.version != env!("CARGO_PKG_VERSION") {
@@ -185,7 +185,7 @@ fn empty_disk(endpoint: &str, member: &Member) -> Finding {
     let Member { name, lost_cluster_id, backed_up_cluster_id, .. } = member;
     if !lost_cluster_id.is_empty() {
         let detail = format!("{name} has lost its disk, and was a member of cluster {lost_cluster_id}");
-        Finding::wrong(endpoint, detail, format!("it rejoins by itself once there is a leader: {RECOVER}"))
+        Finding::wrong(endpoint, detail, format!("it rejoins by itself once there is a leader: {RECOVERY_HINT}"))
     } else if !backed_up_cluster_id.is_empty() {
         let detail = format!("{name} has an empty disk, and S3 has backups of cluster {backed_up_cluster_id}");
         let advice = "start the coordinators that still have their disks; if they are too few for a quorum, run \
@@ -241,7 +241,7 @@ fn members(status: &ClusterStatus) -> Vec<Finding> {
         status.members.iter().filter(|member| !member.reachable).map(|member| member.name.as_str()).collect();
     let all = status.members.len();
     let first = if status.leader.is_empty() {
-        Finding::wrong(name, format!("none of the {all} is the leader"), RECOVER)
+        Finding::wrong(name, format!("none of the {all} is the leader"), RECOVERY_HINT)
     } else if silent.is_empty() {
         Finding::good(name, format!("{} is the leader, and all {all} are reachable", status.leader))
     } else {

@@ -19,7 +19,7 @@ use crate::{
     output,
     s3::{Location, Store},
     submission::job_file::export,
-    targets::{ENDED, Targets, UNENDED},
+    targets::{ACTIVE_STATES, FINAL_STATES, Targets},
     view::{self, Column, Row},
 };
 
@@ -113,12 +113,12 @@ async fn change(jobs: Targets, hold: bool, grid: &client::Grid, context: &Contex
         context.done(&format!("job {job_id} is {}", if hold { "held" } else { "released" }));
         Ok(job)
     };
-    jobs.choose(if hold { "hold" } else { "release" }, UNENDED, grid, context).await?.change(context, set).await
+    jobs.choose(if hold { "hold" } else { "release" }, ACTIVE_STATES, grid, context).await?.change(context, set).await
 }
 
 async fn remove(jobs: Targets, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {
     whole_jobs(&jobs.selectors, "removed")?;
-    let mut chosen = jobs.choose("remove", ENDED, grid, context).await?;
+    let mut chosen = jobs.choose("remove", FINAL_STATES, grid, context).await?;
     // Dependents have the higher numbers, and may have to go first.
     chosen.jobs.sort_by_key(|(id, _)| std::cmp::Reverse(*id));
     chosen.jobs.dedup();

@@ -45,12 +45,12 @@ pub struct Args {
 }
 
 /// The default name of the context that `login` writes.
-const CONTEXT: &str = "grid";
+const DEFAULT_CONTEXT: &str = "grid";
 
 /// The files of a context that `login` made.
-struct Folder(PathBuf);
+struct CredentialDirectory(PathBuf);
 
-impl Folder {
+impl CredentialDirectory {
     fn of(context: &str) -> Result<Self, Failure> {
         let odd = context.is_empty() || context.contains(['/', '\0']) || context.starts_with('.');
         if odd {
@@ -70,7 +70,7 @@ impl Folder {
 }
 
 /// The inputs of a login: the grid's endpoints, the authority to trust, and a proof of identity.
-struct Way {
+struct LoginInputs {
     endpoints: Vec<String>,
     ca_pem: String,
     proof: Proof,
@@ -78,9 +78,9 @@ struct Way {
 
 /// Exchanges a proof for a certificate, and writes it into a context.
 pub async fn login(args: Args, context: &Context) -> Result<(), Failure> {
-    let shown = Shown::read(args)?;
+    let shown = Credential::read(args)?;
     let name = context_to_write(context, &shown);
-    let folder = Folder::of(&name)?;
+    let folder = CredentialDirectory::of(&name)?;
     let key = client::new_key();
     let timeout = context.globals.timeout.unwrap_or(client::DEFAULT_TIMEOUT);
     let nobody = |endpoints: &[String], ca_pem: &str| client::Settings {
@@ -88,8 +88,8 @@ pub async fn login(args: Args, context: &Context) -> Result<(), Failure> {
         ..client::Settings::of_nobody(endpoints.to_vec(), ca_pem.as_bytes().to_vec())
     };
     let way = match shown {
-        Shown::Token(token) => {
-            Way { endpoints: token.endpoints().to_vec(), ca_pem: token.ca_pem(), proof: token.proof("") }
+        Credential::Token(token) => {
+            LoginInputs { endpoints: token.endpoints().to_vec(), ca_pem: token.ca_pem(), proof: token.proof("") }
         }
         shown => by_others(context, &key, &shown, nobody).await?,
     };
@@ -98,7 +98,7 @@ pub async fn login(args: Args, context: &Context) -> Result<(), Failure> {
     for (file, text) in [("ca.pem", &way.ca_pem), ("key.pem", &key), ("cert.pem", &issued.chain)] {
         contexts::write_private(&folder.file(file), text)?;
     }
-    let written = contexts::Written {
+    let written = contexts::ContextFields {
         endpoints: way.endpoints,
         ca: folder.file("ca.pem"),
         cert: folder.file("cert.pem"),
@@ -116,18 +116,19 @@ pub async fn login(args: Args, context: &Context) -> Result<(), Failure> {
 }
 
 /// A login that names no grid renews the current context, if a login made that. The default one may be another grid's.
-fn context_to_write(context: &Context, shown: &Shown) -> String {
+fn context_to_write(context: &Context, shown: &Credential) -> String {
     let (globals, current) = (&context.globals, &context.config.context);
-    let names_grid = matches!(shown, Shown::Token(_)) || globals.endpoint.as_ref().is_some_and(|url| !url.is_empty());
+    let names_grid =
+        matches!(shown, Credential::Token(_)) || globals.endpoint.as_ref().is_some_and(|url| !url.is_empty());
     match &globals.context {
         Some(name) if !name.is_empty() => name.clone(),
-        _ if !names_grid && Folder::of(current).is_ok_and(|folder| folder.0.exists()) => current.clone(),
-        _ => CONTEXT.to_owned(),
+        _ if !names_grid && CredentialDirectory::of(current).is_ok_and(|folder| folder.0.exists()) => current.clone(),
+        _ => DEFAULT_CONTEXT.to_owned(),
     }
 }
 
 /// The credential that the user gave.
-enum Shown {
+enum Credential {
     Token(JoinToken),
     /// An id token that a CI system issued for this grid.
     IdToken(String),
@@ -136,7 +137,7 @@ enum Shown {
     Nothing(Option<String>),
 }
 
-impl Shown {
+impl Credential {
     fn read(args: Args) -> Result<Self, Failure> {
         let text = match (args.token, args.token_file) {
             (Some(token), _) => token,
@@ -161,9 +162,9 @@ impl Shown {
 async fn by_others(
     context: &Context,
     key: &str,
-    shown: &Shown,
+    shown: &Credential,
     nobody: impl Fn(&[String], &str) -> client::Settings,
-) -> Result<Way, Failure> {
+) -> Result<LoginInputs, Failure> {
     let endpoints = context.config.endpoints.clone();
     let ca = context.config.ca.as_ref().filter(|_| !endpoints.is_empty()).ok_or_else(|| {
         Failure::usage("token", "no grid is specified").hint(
@@ -177,9 +178,9 @@ async fn by_others(
         Failure::conflict(format!("this grid doesn't accept logins by {how}")).hint("ask an admin for a token")
     };
     let proof = match shown {
-        Shown::IdToken(id_token) => Proof::Oidc(OidcProof { id_token: id_token.clone() }),
-        Shown::Aws if door.aws_region.is_empty() => return Err(closed("AWS")),
-        Shown::Aws => {
+        Credential::IdToken(id_token) => Proof::Oidc(OidcProof { id_token: id_token.clone() }),
+        Credential::Aws if door.aws_region.is_empty() => return Err(closed("AWS")),
+        Credential::Aws => {
             let signed = millgrid_aws::prove_caller(&door.aws_region, &door.aws_sts_host, &binding).await;
             let millgrid_aws::CallerProof { date, authorization, session_token, host } =
                 signed.map_err(|not_proven| {
@@ -190,12 +191,12 @@ async fn by_others(
         }
         _ if door.oidc_client_id.is_empty() => return Err(closed("signing in")),
         _ => {
-            let alias = if let Shown::Nothing(alias) = shown { alias.as_deref() } else { None };
+            let alias = if let Credential::Nothing(alias) = shown { alias.as_deref() } else { None };
             let id_token = oidc::id_token(&provider_of(&door, alias)?, &binding, Browser::find()).await?;
             Proof::Oidc(OidcProof { id_token })
         }
     };
-    Ok(Way { endpoints, ca_pem, proof })
+    Ok(LoginInputs { endpoints, ca_pem, proof })
 }
 
 /// The identity provider of this alias, or the default one.
@@ -224,7 +225,7 @@ fn provider_of(door: &Door, alias: Option<&str>) -> Result<IdentityProvider, Fai
 /// Forgets the certificate of a context, and the context.
 pub fn logout(context: &Context) -> Result<(), Failure> {
     let name = context.config.context.clone();
-    let folder = Folder::of(&name)?;
+    let folder = CredentialDirectory::of(&name)?;
     if !folder.0.exists() {
         return Err(Failure::not_found(format!("you are not logged in with the context `{name}`"))
             .hint("name another with `--context`"));

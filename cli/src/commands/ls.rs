@@ -14,7 +14,7 @@ use crate::{
     failure::Failure,
     globals::Format,
     grammar::{duration, pairs, words},
-    output::Part,
+    output::PagedList,
     reported, view,
 };
 
@@ -51,8 +51,8 @@ pub struct Args {
     #[arg(long)]
     all: bool,
     /// With --cost, show totals by `owner`, `queue` or `label:KEY` instead of jobs
-    #[arg(long, value_name = "WHAT", value_parser = sums::By::parse, requires = "cost", conflicts_with_all = ["limit", "watch"])]
-    by: Option<sums::By>,
+    #[arg(long, value_name = "WHAT", value_parser = sums::GroupBy::parse, requires = "cost", conflicts_with_all = ["limit", "watch"])]
+    by: Option<sums::GroupBy>,
     /// Show each job's cost so far and the total, estimated from pool prices
     #[arg(long)]
     cost: bool,
@@ -119,7 +119,7 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
         }
         return Ok(());
     }
-    let mut part = Part::new(context.output);
+    let mut part = PagedList::new(context.output);
     let mut pages = pages(grid.clone(), request, FIRST_PAGE, limit.unwrap_or(usize::MAX));
     while let Some(jobs) = pages.recv().await {
         let mut jobs = jobs?;

@@ -7,8 +7,8 @@ use tokio::time::Instant;
 
 use crate::{context::Context, failure::Failure, grammar::Malformed};
 
-/// A task waits no longer for a grid that doesn't answer, unless `--timeout` says so.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// The default timeout of a report, so that an unreachable grid doesn't hold up the task.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Arguments of progress.
 #[derive(Debug, Clone, clap::Args)]
@@ -49,7 +49,7 @@ async fn report(request: ReportProgressRequest, context: &Context) -> Result<(),
         return Err(Failure::usage("", "only a task can report progress")
             .hint("call this in a job's command or script; `millgrid show JOB` shows what it has reported"));
     }
-    let grid = context.grid()?.until(Instant::now() + context.globals.timeout.unwrap_or(PATIENCE));
+    let grid = context.grid()?.until(Instant::now() + context.globals.timeout.unwrap_or(REPORT_TIMEOUT));
     // A script under `set -e` must not lose its work to an election.
     if let Err(error) = grid.jobs().report_progress(request).await {
         context.note(&format!("progress was not reported: {error}"));

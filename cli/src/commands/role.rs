@@ -15,11 +15,11 @@ pub enum Verb {
     /// List the granted roles
     Ls,
     /// Grant a role to a user or a group
-    Grant(Named),
+    Grant(BindingArgs),
     /// Revoke a role
     Revoke {
         #[command(flatten)]
-        named: Named,
+        named: BindingArgs,
         /// Revoke it even if you are the last admin and lose access
         #[arg(long)]
         force: bool,
@@ -27,7 +27,7 @@ pub enum Verb {
 }
 
 #[derive(Debug, Clone, clap::Args)]
-pub struct Named {
+pub struct BindingArgs {
     /// A name as `whoami` shows it, or group:NAME
     name: String,
     /// The role
@@ -49,7 +49,7 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
         Verb::Grant(named) => (named, false, false),
         Verb::Revoke { named, force } => (named, true, force),
     };
-    let Named { name, role, queue } = named;
+    let BindingArgs { name, role, queue } = named;
     let role = UserRole::from(role).into();
     let binding = Some(RoleBinding { subject: name.clone(), role, queue: queue.unwrap_or_default() });
     let set =

@@ -8,7 +8,7 @@ use crate::{
     failure::Failure,
     input,
     submission::{
-        build::{self, Built, Words},
+        build::{self, Positionals, PreparedJob},
         image, missing,
         options::Options,
         send,
@@ -47,7 +47,7 @@ pub struct Args {
 /// Submits, mirrors what the tasks write, and exits as they do.
 pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     let reads_stdin = args.script.first().is_some_and(|script| script == "-") || args.options.reads_stdin();
-    let words = Words { script: args.script, command: args.command };
+    let words = Positionals { script: args.script, command: args.command };
     let mut built = build::build(args.options, words, context.config.queue.as_deref())?;
     send::place(&mut built, context).await?;
     built.notes.iter().for_each(|note| context.note(note));
@@ -63,7 +63,7 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
 
 /// Submits a job, mirrors it, and exits as it does. With `takes_input` it reads what this process is given to read.
 pub async fn mirror(
-    mut built: Built,
+    mut built: PreparedJob,
     request_id: Option<String>,
     takes_input: bool,
     context: &Context,
@@ -97,7 +97,7 @@ pub async fn mirror(
     }
     let ended = ended.map_err(|failure| match failure {
         // Any other failure is the job's own end, or tells that the grid is gone.
-        Failure::Interrupted { .. } | Failure::Said(_) if takes_input => failure.hint(format!(
+        Failure::Interrupted { .. } | Failure::Local(_) if takes_input => failure.hint(format!(
             "job {} loses its standard input, and is cancelled once its task has waited a minute for more; pass `-n` for a \
              job that should keep running",
             job.id

@@ -35,17 +35,17 @@ pub enum Verb {
         all: bool,
     },
     /// Show a schedule and what became of its last 100 slots
-    Show(Owned),
+    Show(OwnedScheduleArgs),
     /// Stop a schedule from firing, and drop its backfill; its jobs continue
-    Pause(Owned),
+    Pause(OwnedScheduleArgs),
     /// Let a schedule fire again from its next slot on, and renew its credentials
-    Resume(Named),
+    Resume(ScheduleArgs),
     /// Start an extra run now, and print its job IDs
-    Run(Named),
+    Run(ScheduleArgs),
     /// Run past slots, one after another
     Backfill {
         #[command(flatten)]
-        schedule: Named,
+        schedule: ScheduleArgs,
         /// Start of the period, e.g. 2027-01-04, 2027-01-04T06:00Z or -7d; without an offset, in this machine's time zone
         #[arg(long, value_name = "TIME", value_parser = past, allow_hyphen_values = true)]
         from: Timestamp,
@@ -54,18 +54,18 @@ pub enum Verb {
         to: Timestamp,
     },
     /// Remove a schedule; its jobs continue
-    Rm(Owned),
+    Rm(OwnedScheduleArgs),
 }
 
 #[derive(Debug, Clone, clap::Args)]
-pub struct Named {
+pub struct ScheduleArgs {
     /// The schedule's name
     #[arg(value_name = "NAME")]
     name: String,
 }
 
 #[derive(Debug, Clone, clap::Args)]
-pub struct Owned {
+pub struct OwnedScheduleArgs {
     /// The schedule's name
     #[arg(value_name = "NAME")]
     name: String,
@@ -86,29 +86,29 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
     let (schedule, done) = match verb {
         Verb::Set(args) => return set::run(*args, context).await,
         Verb::Ls { all } => return list(all, context).await,
-        Verb::Show(Owned { name, owner }) => {
+        Verb::Show(OwnedScheduleArgs { name, owner }) => {
             let request = v1::GetScheduleRequest { name, owner: owner.unwrap_or_default() };
             let schedule = Schedule::from(&context.grid()?.schedules().get(request).await?);
             return context.output.row(&schedule, || schedule.screen());
         }
-        Verb::Run(Named { name }) => return start(name, context).await,
-        Verb::Rm(Owned { name, owner }) => {
+        Verb::Run(ScheduleArgs { name }) => return start(name, context).await,
+        Verb::Rm(OwnedScheduleArgs { name, owner }) => {
             let request =
                 v1::DeleteScheduleRequest { request_id, name: name.clone(), owner: owner.unwrap_or_default() };
             context.grid()?.schedules().delete(request).await?;
             context.note(&format!("schedule {name} was removed"));
             return Ok(());
         }
-        Verb::Pause(Owned { name, owner }) => {
+        Verb::Pause(OwnedScheduleArgs { name, owner }) => {
             let request = v1::PauseScheduleRequest { request_id, name, owner: owner.unwrap_or_default() };
             (context.grid()?.schedules().pause(request).await?, "is paused".to_owned())
         }
-        Verb::Resume(Named { name }) => {
+        Verb::Resume(ScheduleArgs { name }) => {
             let schedule = context.grid()?.schedules().resume(v1::ResumeScheduleRequest { request_id, name }).await?;
             let next = Schedule::from(&schedule).next_time();
             (schedule, format!("is active; its next slot is {next}"))
         }
-        Verb::Backfill { schedule: Named { name }, from, to } => {
+        Verb::Backfill { schedule: ScheduleArgs { name }, from, to } => {
             let [start_time, end_time] = [from, to]
                 .map(|time| Some(proto::Timestamp { seconds: time.as_second(), nanos: time.subsec_nanosecond() }));
             let request = v1::BackfillScheduleRequest { request_id, name, start_time, end_time };

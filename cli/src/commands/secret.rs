@@ -15,13 +15,13 @@ pub enum Verb {
     /// List secret grants
     Ls,
     /// Allow jobs to use a secret
-    Grant(Named),
+    Grant(GrantArgs),
     /// Revoke a grant; tasks that start afterwards don't get the secret
-    Revoke(Named),
+    Revoke(GrantArgs),
 }
 
 #[derive(Debug, Clone, clap::Args)]
-pub struct Named {
+pub struct GrantArgs {
     /// The secret's source: ssm:/PATH (AWS Systems Manager), or file:NAME in the workers' `secrets_dir`
     source: String,
     /// The job owner, as `whoami` shows it; omit it for all jobs in the queue
@@ -43,7 +43,7 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
         Verb::Grant(named) => (named, false),
         Verb::Revoke(named) => (named, true),
     };
-    let Named { source, owner, queue } = named;
+    let GrantArgs { source, owner, queue } = named;
     let grant = Some(SecretGrant { source, owner: owner.unwrap_or_default(), queue: queue.unwrap_or_default() });
     let set = grid.identities().set_secret(SetSecretRequest { grant, revoked, ..SetSecretRequest::default() }).await?;
     let verb = if revoked { "no longer use" } else { "use" };

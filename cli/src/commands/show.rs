@@ -7,7 +7,7 @@ use crate::{
     failure::Failure,
     globals::Format,
     grammar::selector::Selector,
-    output::{self, Part},
+    output::{self, PagedList},
     reported, review,
     view::{self, job::Job, task::Task},
 };
@@ -34,7 +34,7 @@ pub struct Args {
 }
 
 /// The job or tasks that one selector matched.
-enum Found {
+enum SelectorMatch {
     Job(Box<v1::Job>, Vec<v1::Task>),
     Tasks(Vec<v1::Task>),
 }
@@ -45,7 +45,7 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
     let format = context.output.format();
     let with_tasks = args.tasks || args.attempts;
     let by_line = matches!(format, Format::Jsonl | Format::Csv | Format::Id);
-    let mut part = Part::new(context.output);
+    let mut part = PagedList::new(context.output);
     let mut found = Vec::new();
     for selector in &args.selectors {
         let id = context::job_id(&grid, selector.job).await?;
@@ -72,9 +72,9 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
             if by_line {
                 part.add(&[Job::from(&job)])?;
             }
-            found.push(Found::Job(Box::new(job), tasks));
+            found.push(SelectorMatch::Job(Box::new(job), tasks));
         } else {
-            found.push(Found::Tasks(tasks(&grid, request, usize::MAX).await?));
+            found.push(SelectorMatch::Tasks(tasks(&grid, request, usize::MAX).await?));
         }
     }
     match format {
@@ -107,17 +107,17 @@ enum Document {
     Task(Box<Task>),
 }
 
-fn json(args: &Args, found: Vec<Found>, with_tasks: bool, context: &Context) -> Result<(), Failure> {
+fn json(args: &Args, found: Vec<SelectorMatch>, with_tasks: bool, context: &Context) -> Result<(), Failure> {
     let single = matches!(args.selectors.as_slice(), [one] if one.tasks.is_empty() || one.single().is_some());
     let mut documents = Vec::new();
     for found in found {
         match found {
-            Found::Job(job, tasks) => {
+            SelectorMatch::Job(job, tasks) => {
                 let mut view = Job::from(&*job);
                 view.task_list = with_tasks.then(|| views(&tasks, args.attempts));
                 documents.push(Document::Job(Box::new(view)));
             }
-            Found::Tasks(tasks) => {
+            SelectorMatch::Tasks(tasks) => {
                 documents.extend(views(&tasks, args.attempts).into_iter().map(|task| Document::Task(Box::new(task))))
             }
         }
@@ -128,13 +128,13 @@ fn json(args: &Args, found: Vec<Found>, with_tasks: bool, context: &Context) -> 
     }
 }
 
-async fn screens(args: &Args, found: &[Found], grid: &client::Grid, context: &Context) -> Result<(), Failure> {
+async fn screens(args: &Args, found: &[SelectorMatch], grid: &client::Grid, context: &Context) -> Result<(), Failure> {
     for (position, found) in found.iter().enumerate() {
         if position > 0 {
             output::line("")?;
         }
         match found {
-            Found::Job(job, tasks) => {
+            SelectorMatch::Job(job, tasks) => {
                 let review = review::gather(grid, job).await?;
                 context.output.one(&Job::from(&**job), "", || review.screen(job, context.output.width()))?;
                 if !tasks.is_empty() {
@@ -149,7 +149,7 @@ async fn screens(args: &Args, found: &[Found], grid: &client::Grid, context: &Co
                     ));
                 }
             }
-            Found::Tasks(tasks) => match tasks.as_slice() {
+            SelectorMatch::Tasks(tasks) => match tasks.as_slice() {
                 [only] => {
                     context.output.one(&Task::new(only, false), "", || view::task::screen(only))?;
                     if let Some(words) = reported::of_task(grid, only).await {

@@ -24,7 +24,7 @@ use crate::{
     },
 };
 
-const STDIN: &str = "`submit` doesn't pass stdin to the job: give it a file with `--in`, or use `millgrid run`";
+const STDIN_WARNING: &str = "`submit` doesn't pass stdin to the job: give it a file with `--in`, or use `millgrid run`";
 
 /// Arguments of submit.
 #[derive(Debug, Clone, clap::Args)]
@@ -85,7 +85,7 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     }
     // Checked last, so that the writer of a pipe has had time to write.
     if !args.workload.reads_stdin() && stdin::is_given() {
-        context.note(STDIN);
+        context.note(STDIN_WARNING);
     }
     settle(&job, args.wait, args.follow, context, &grid).await
 }
@@ -128,7 +128,7 @@ fn announce(job: &Job, context: &Context) -> Result<(), Failure> {
             Ok(())
         }
         None | Some(Format::Id) => output::line(&job.id.to_string()),
-        Some(_) => out.row(&view::job::Job::from(job), || view::review::Review::default().screen(job, out.width())),
+        Some(_) => out.row(&view::job::Job::from(job), || view::review::JobDetails::default().screen(job, out.width())),
     }
 }
 

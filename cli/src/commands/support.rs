@@ -17,12 +17,13 @@ use crate::{
     view::{cluster::Status, job::Job, pool::Pool, queue::Queue, worker::Worker},
 };
 
-const JOB: &str = "id state held queue priority task_count tasks exit_code cause create_time start_time end_time";
-const WORKER: &str = "name pool state capacity free running join_time certificate_expire_time";
-const QUEUE: &str = "name weight paused draining limits guarantee queued running share";
+const JOB_FIELDS: &str =
+    "id state held queue priority task_count tasks exit_code cause create_time start_time end_time";
+const WORKER_FIELDS: &str = "name pool state capacity free running join_time certificate_expire_time";
+const QUEUE_FIELDS: &str = "name weight paused draining limits guarantee queued running share";
 
 /// The default timeout for the grid: the bundle matters most when it doesn't answer.
-const PATIENCE: Duration = Duration::from_secs(10);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Prints the bundle. A part that can't be had holds its error instead.
 pub async fn run(context: &Context) -> Result<(), Failure> {
@@ -48,7 +49,7 @@ pub async fn run(context: &Context) -> Result<(), Failure> {
 
 async fn grid(context: &Context) -> Result<Value, Failure> {
     let grid = context.grid()?;
-    let grid = grid.until(grid.deadline().unwrap_or(tokio::time::Instant::now() + PATIENCE));
+    let grid = grid.until(grid.deadline().unwrap_or(tokio::time::Instant::now() + DEFAULT_TIMEOUT));
     let (status, queues, workers, pools, jobs) = tokio::join!(
         grid.cluster().status(GetClusterStatusRequest {}),
         grid.queues().all(),
@@ -58,10 +59,10 @@ async fn grid(context: &Context) -> Result<Value, Failure> {
     );
     Ok(json!({
         "cluster": part(status.map(|status| Status::from(&status))),
-        "queues": part(queues.map(|queues| only(QUEUE, queues.iter().map(Queue::from)))),
-        "workers": part(workers.map(|workers| only(WORKER, workers.iter().map(Worker::from)))),
+        "queues": part(queues.map(|queues| only(QUEUE_FIELDS, queues.iter().map(Queue::from)))),
+        "workers": part(workers.map(|workers| only(WORKER_FIELDS, workers.iter().map(Worker::from)))),
         "pools": part(pools.map(|all| all.pools.iter().map(Pool::from).collect::<Vec<_>>())),
-        "jobs": part(jobs.map(|page| only(JOB, page.jobs.iter().map(Job::from)))),
+        "jobs": part(jobs.map(|page| only(JOB_FIELDS, page.jobs.iter().map(Job::from)))),
     }))
 }
 

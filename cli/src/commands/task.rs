@@ -36,7 +36,7 @@ use crate::{
 /// The keep-alive interval; a worker kills a command after a minute without one.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 /// The timeout of the closing call.
-const CLOSING: Duration = Duration::from_secs(3);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The default command: a shell.
 const SHELL: [&str; 3] = ["sh", "-c", "command -v bash > /dev/null && exec bash; exec sh"];
 
@@ -76,7 +76,7 @@ pub async fn run(Verb::Exec(args): Verb, context: &Context) -> Result<u8, Failur
     let job_id = context::job_id(&grid, args.task.job).await?;
     let request = ExecTaskRequest { job_id, index, attempt: 0, exec_id: client::request_id(), step: None };
     let has_terminal = args.tty || (!args.no_tty && io::stdin().is_terminal() && io::stdout().is_terminal());
-    let mut remote = Remote { grid, request, has_terminal };
+    let mut remote = RemoteCommand { grid, request, has_terminal };
     let command = if args.command.is_empty() { SHELL.map(OsString::from).into() } else { args.command };
     let mut signals = Signals::new(&[libc::SIGHUP, libc::SIGINT, libc::SIGTERM]).map_err(local)?;
     let ended = tokio::select! {
@@ -88,14 +88,14 @@ pub async fn run(Verb::Exec(args): Verb, context: &Context) -> Result<u8, Failur
 }
 
 /// The command on its worker.
-struct Remote {
+struct RemoteCommand {
     grid: client::Grid,
     /// The request fields that all steps share.
     request: ExecTaskRequest,
     has_terminal: bool,
 }
 
-impl Remote {
+impl RemoteCommand {
     async fn run(&mut self, command: Vec<OsString>) -> Result<ExecExit, Failure> {
         self.start(command, false).await?;
         let _raw = (self.has_terminal && io::stdin().is_terminal()).then(RawMode::enter).transpose().map_err(local)?;
@@ -125,7 +125,7 @@ impl Remote {
     /// Kills the command if it still runs; its exit code.
     async fn close(mut self, ended: Result<ExecExit, Failure>, context: &Context) -> Result<u8, Failure> {
         if !matches!(&ended, Err(Failure::Grid(error)) if error.code() == tonic::Code::PermissionDenied) {
-            self.grid = self.grid.until(Instant::now() + CLOSING);
+            self.grid = self.grid.until(Instant::now() + CLOSE_TIMEOUT);
             // If this fails, the worker kills the command after its caller's silence.
             let _ = self.step(Some(Step::Close(ExecClose {}))).await;
         }

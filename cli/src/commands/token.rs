@@ -100,7 +100,7 @@ impl TokenRole {
 }
 
 #[derive(Serialize)]
-struct Created {
+struct CreatedToken {
     #[serde(flatten)]
     token: Token,
     secret: String,
@@ -140,7 +140,7 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
                 return Err(Failure::usage("name", "this grid doesn't support named tokens yet")
                     .hint("upgrade all coordinators, or omit `--name`"));
             }
-            let created = Created { token: Token::from(&made), secret: token.text() };
+            let created = CreatedToken { token: Token::from(&made), secret: token.text() };
             context.output.one(&created, &created.secret, || created.secret.clone())?;
             let identity = name.map(|name| format!(" for token:{name}")).unwrap_or_default();
             context.note(&format!("token {}{identity}; keep it secret, and save it: it isn't shown again", made.id));

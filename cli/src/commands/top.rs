@@ -27,7 +27,7 @@ use tokio::{
 
 use self::model::{Model, Tab};
 use crate::{
-    board::{self, Board},
+    board::{self, LiveJobList},
     colour,
     context::Context,
     failure::Failure,
@@ -37,8 +37,8 @@ use crate::{
     terminal,
 };
 
-/// Changes are drawn at most so often; keys at once.
-const FRAME: Duration = Duration::from_millis(250);
+/// The shortest interval between redraws. A key press redraws at once.
+const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Arguments of top.
 #[derive(Debug, Clone, clap::Args)]
@@ -73,8 +73,12 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
 }
 
 async fn once(grid: &client::Grid, model: Model, context: &Context) -> Result<u8, Failure> {
-    let (mut board, filter) = (Board::default(), feeds::filter(false));
-    board.apply(grid.jobs().list_up_to(filter.clone(), Some(feeds::JOBS + 1)).await?, &filter, feeds::JOBS);
+    let (mut board, filter) = (LiveJobList::default(), feeds::filter(false));
+    board.apply(
+        grid.jobs().list_up_to(filter.clone(), Some(feeds::LISTED_JOBS + 1)).await?,
+        &filter,
+        feeds::LISTED_JOBS,
+    );
     output::line(&model.summary)?;
     for tab in Tab::ALL {
         output::lines(["", &model.title_of(tab, &board)])?;
@@ -84,7 +88,7 @@ async fn once(grid: &client::Grid, model: Model, context: &Context) -> Result<u8
 }
 
 async fn interact(terminal: &mut DefaultTerminal, grid: &client::Grid, model: &RefCell<Model>) -> Result<u8, Failure> {
-    let (board, mut events, mut frames) = (RefCell::default(), events(), interval(FRAME));
+    let (board, mut events, mut frames) = (RefCell::default(), events(), interval(REDRAW_INTERVAL));
     frames.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut tables = Box::pin(feeds::grid(grid, model));
     let mut jobs = Box::pin(feeds::jobs(grid, false, &board));

@@ -51,7 +51,7 @@ impl Args {
 }
 
 /// An awaited job, or some of its tasks.
-struct Awaited {
+struct AwaitedJob {
     selector: Selector,
     job: u64,
     ended: Option<Outcome>,
@@ -63,7 +63,7 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     let mut awaited = Vec::new();
     for selector in args.selectors {
         let job = context::job_id(&grid, selector.job).await?;
-        awaited.push(Awaited { selector, job, ended: None });
+        awaited.push(AwaitedJob { selector, job, ended: None });
     }
     let mut ids: Vec<u64> = awaited.iter().map(|one| one.job).collect();
     ids.sort_unstable();
@@ -98,7 +98,7 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
 
 async fn wait(
     grid: &client::Grid,
-    awaited: &mut [Awaited],
+    awaited: &mut [AwaitedJob],
     newest: &mut BTreeMap<u64, Job>,
     any: bool,
     context: &Context,
@@ -153,8 +153,8 @@ async fn outcome_of(grid: &client::Grid, selector: &Selector, job: Option<&Job>)
     Ok(outcome)
 }
 
-fn show(awaited: &[Awaited], jobs: &BTreeMap<u64, Job>, any: bool, context: &Context) -> Result<(), Failure> {
-    let ended = |one: &&Awaited| !any || one.ended.is_some();
+fn show(awaited: &[AwaitedJob], jobs: &BTreeMap<u64, Job>, any: bool, context: &Context) -> Result<(), Failure> {
+    let ended = |one: &&AwaitedJob| !any || one.ended.is_some();
     let rows: Vec<view::job::Job> =
         awaited.iter().filter(ended).filter_map(|one| jobs.get(&one.job)).map(view::job::Job::from).collect();
     match (context.output.asked(), rows.as_slice()) {

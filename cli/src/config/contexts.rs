@@ -10,7 +10,7 @@ use toml_edit::{Array, DocumentMut, Item, Table, TableLike, value};
 use crate::{failure::Failure, files};
 
 /// The fields of a context to write.
-pub struct Written {
+pub struct ContextFields {
     /// URLs of its coordinators.
     pub endpoints: Vec<String>,
     /// PEM files: the authority, the certificate, its key.
@@ -25,7 +25,7 @@ pub struct Written {
 ///
 /// # Errors
 /// When the file can't be read or written, or is no TOML: it is its user's to mend.
-pub fn write(path: &Path, name: &str, context: &Written, current: bool) -> Result<(), Failure> {
+pub fn write(path: &Path, name: &str, context: &ContextFields, current: bool) -> Result<(), Failure> {
     change(path, |document| {
         let contexts = document.entry("context").or_insert_with(implicit);
         let contexts = contexts.as_table_like_mut()?;
@@ -142,7 +142,7 @@ mod tests {
         let context = |end: &str| {
             let file = |name: &str| PathBuf::from(format!("/{end}/{name}"));
             let endpoints = vec!["https://a:1".to_owned()];
-            Written { endpoints, ca: file("ca"), cert: file("cert"), key: file("key") }
+            ContextFields { endpoints, ca: file("ca"), cert: file("cert"), key: file("key") }
         };
         let text = || fs::read_to_string(&path).unwrap();
         write(&path, "dev", &context("x"), false).unwrap();

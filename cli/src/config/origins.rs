@@ -15,12 +15,12 @@ use crate::{
     terminal,
     view::{
         self,
-        config::{Listed, Setting},
+        config::{ContextRow, Setting},
     },
 };
 
 /// All contexts, by name. It works though `current` names none of them, so that this can be put right.
-pub fn contexts(globals: &Globals) -> Result<Vec<Listed>, Failure> {
+pub fn contexts(globals: &Globals) -> Result<Vec<ContextRow>, Failure> {
     let (files, doubt) = files(globals)?;
     if let Some(doubt) = doubt {
         terminal::note(globals.quiet, &doubt.remark(Path::new(project::FILE)));
@@ -29,7 +29,7 @@ pub fn contexts(globals: &Globals) -> Result<Vec<Listed>, Failure> {
     let names: BTreeSet<&String> = files.iter().flat_map(|file| file.context.keys()).collect();
     let listed = |name: &String| {
         let NamedContext { endpoints, queue, .. } = find(&files, name).unwrap_or_default();
-        Listed { name: name.clone(), current: *name == current, endpoints: endpoints.unwrap_or_default(), queue }
+        ContextRow { name: name.clone(), current: *name == current, endpoints: endpoints.unwrap_or_default(), queue }
     };
     Ok(names.into_iter().map(listed).collect())
 }

@@ -25,11 +25,11 @@ pub const FILE: &str = ".millgrid.toml";
 const MAX_BYTES: u64 = 1 << 20;
 
 /// The hint for every untrusted file.
-const TRUST: &str = "review it, then run `millgrid context trust` to allow it";
+const TRUST_HINT: &str = "review it, then run `millgrid context trust` to allow it";
 
 /// The settings that a file claims. Trust covers exactly these: a change has to be trusted anew.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Claims {
+pub struct ProjectSettings {
     current: Option<String>,
     grids: BTreeMap<String, Grid>,
 }
@@ -52,7 +52,7 @@ pub enum UntrustedReason {
     NamesGrid,
 }
 
-impl Claims {
+impl ProjectSettings {
     /// The claims of a parsed file.
     pub(super) fn of(file: &File) -> Self {
         let grids = file.context.iter().map(|(name, context)| {
@@ -85,7 +85,7 @@ pub fn read(path: &Path) -> Result<Option<String>, Failure> {
 }
 
 /// The reason to distrust the file, if there is one.
-pub fn doubt(path: &Path, claims: &Claims) -> Option<UntrustedReason> {
+pub fn doubt(path: &Path, claims: &ProjectSettings) -> Option<UntrustedReason> {
     let doubt = match (is_own(path), claims.grids.is_empty()) {
         (false, _) => UntrustedReason::Foreign,
         (true, false) => UntrustedReason::NamesGrid,
@@ -110,12 +110,12 @@ impl UntrustedReason {
     /// The failure of a command whose grid the file would choose.
     pub fn failure(self, path: &Path) -> Failure {
         Failure::usage("", self.remark(path))
-            .hint(format!("{TRUST}; or choose a grid with `--context` or `--endpoint`"))
+            .hint(format!("{TRUST_HINT}; or choose a grid with `--context` or `--endpoint`"))
     }
 }
 
 /// Remembers that the file may decide what it claims.
-pub fn trust(path: &Path, claims: Claims) -> Result<(), Failure> {
+pub fn trust(path: &Path, claims: ProjectSettings) -> Result<(), Failure> {
     let memory = user_state::trusted().ok_or_else(|| {
         Failure::local("HOME is not set, so the approval can't be saved").hint("set HOME to a directory that you own")
     })?;
@@ -129,7 +129,7 @@ pub fn trust(path: &Path, claims: Claims) -> Result<(), Failure> {
     files::replace(&memory, &text, 0o666).map_err(|error| Failure::file("write", &memory, &error))
 }
 
-fn known(memory: &Path) -> io::Result<BTreeMap<String, Claims>> {
+fn known(memory: &Path) -> io::Result<BTreeMap<String, ProjectSettings>> {
     let Some(text) = files::if_there(fs::read(memory))? else { return Ok(BTreeMap::new()) };
     serde_json::from_slice(&text).map_err(io::Error::other)
 }
@@ -157,8 +157,8 @@ mod tests {
     use super::*;
     use crate::config::parse;
 
-    fn claims(text: &str) -> Claims {
-        Claims::of(&parse(text, "f").unwrap())
+    fn claims(text: &str) -> ProjectSettings {
+        ProjectSettings::of(&parse(text, "f").unwrap())
     }
 
     #[test]

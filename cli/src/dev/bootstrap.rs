@@ -11,13 +11,13 @@ use proto::v1::{
 use tokio::time::timeout;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
-use super::{failure::Failure, launch::random_hex, record::COORDINATORS, record::Record, state::State};
+use super::{failure::DevError, launch::random_hex, record::COORDINATORS, record::Record, state::State};
 
 /// A coordinator on this machine that takes longer than this is asked again.
-const CALL: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The first rules version under which a job does all that the manual says, such as publishing directories.
-const RULES: u32 = 8;
+const REQUIRED_RULES: u32 = 8;
 
 /// Connections to all coordinators, made as they begin to answer.
 pub struct Members {
@@ -26,16 +26,17 @@ pub struct Members {
 }
 
 impl Members {
-    pub fn new(state: &State, record: &Record) -> Result<Self, Failure> {
+    pub fn new(state: &State, record: &Record) -> Result<Self, DevError> {
         let read = |name: &str| {
             let path = state.ca().join(name);
-            fs::read(&path).map_err(Failure::file("read", path))
+            fs::read(&path).map_err(DevError::file("read", path))
         };
         let tls = ClientTlsConfig::new()
             .ca_certificate(Certificate::from_pem(read("ca.pem")?))
             .identity(Identity::from_pem(read("client.pem")?, read("client.key")?));
         let endpoint = |url: String| {
-            let endpoint = Endpoint::from_shared(url)?.connect_timeout(CALL).timeout(CALL).tcp_nodelay(true);
+            let endpoint =
+                Endpoint::from_shared(url)?.connect_timeout(CALL_TIMEOUT).timeout(CALL_TIMEOUT).tcp_nodelay(true);
             endpoint.tls_config(tls.clone())
         };
         let endpoints: Result<Vec<_>, tonic::transport::Error> = COORDINATORS
@@ -44,7 +45,7 @@ impl Members {
             .map(|(name, url)| Ok((name.to_string(), endpoint(url)?)))
             .collect();
         let endpoints =
-            endpoints.map_err(|error| Failure::Other(format!("the certificates can't be used: {error}")))?;
+            endpoints.map_err(|error| DevError::Other(format!("the certificates can't be used: {error}")))?;
         let channels = vec![None; endpoints.len()];
         Ok(Self { endpoints, channels })
     }
@@ -63,7 +64,7 @@ impl Members {
     }
 
     /// Tells each member who the members are. A member that was told before keeps its list.
-    pub async fn bootstrap(&mut self, members: Vec<Member>) -> Result<(), Failure> {
+    pub async fn bootstrap(&mut self, members: Vec<Member>) -> Result<(), DevError> {
         if members.iter().all(|member| !member.cluster_id.is_empty()) {
             return Ok(());
         }
@@ -81,7 +82,7 @@ impl Members {
             let request = request.clone();
             async move {
                 let answer = ClusterServiceClient::new(channel).bootstrap(request).await;
-                answer.map_err(|status| Failure::Bootstrap { member: name, message: status.message().to_owned() })
+                answer.map_err(|status| DevError::Bootstrap { member: name, message: status.message().to_owned() })
             }
         });
         futures::future::try_join_all(calls).await.map(drop)
@@ -102,7 +103,7 @@ impl Members {
     pub async fn is_complete(&mut self) -> Option<()> {
         let ask = |channel: Channel| async move {
             let answer = JobServiceClient::new(channel).get_history(GetHistoryRequest {}).await.ok()?;
-            (answer.into_inner().rules_version >= RULES).then_some(())
+            (answer.into_inner().rules_version >= REQUIRED_RULES).then_some(())
         };
         self.first(ask).await
     }
@@ -132,7 +133,7 @@ impl Members {
         let attempts = self.endpoints.iter().zip(&self.channels).map(|((_, endpoint), channel)| async move {
             match channel {
                 Some(channel) => Some(channel.clone()),
-                None => timeout(CALL, endpoint.connect()).await.ok()?.ok(),
+                None => timeout(CALL_TIMEOUT, endpoint.connect()).await.ok()?.ok(),
             }
         });
         self.channels = futures::future::join_all(attempts).await;

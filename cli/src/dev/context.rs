@@ -1,6 +1,6 @@
 //! The context `dev` in the user's configuration, which is used when no other is chosen.
 
-use super::{failure::Failure, record::Record, state::State};
+use super::{failure::DevError, record::Record, state::State};
 use crate::{
     config::{self, DEV_CONTEXT, contexts},
     terminal::tell,
@@ -9,7 +9,7 @@ use crate::{
 /// Writes `[context.dev]`. A configuration file that can't be changed doesn't fail the start of the grid.
 pub fn write(state: &State, record: &Record) {
     let file = |name: &str| state.ca().join(name);
-    let context = contexts::Written {
+    let context = contexts::ContextFields {
         endpoints: record.endpoints(),
         ca: file("ca.pem"),
         cert: file("client.pem"),
@@ -23,7 +23,7 @@ pub fn write(state: &State, record: &Record) {
 }
 
 /// Takes the context away again.
-pub fn remove() -> Result<(), Failure> {
+pub fn remove() -> Result<(), DevError> {
     let Some(path) = config::user_file() else { return Ok(()) };
-    contexts::remove(&path, DEV_CONTEXT).map_err(|failure| Failure::Other(failure.to_string()))
+    contexts::remove(&path, DEV_CONTEXT).map_err(|failure| DevError::Other(failure.to_string()))
 }

@@ -7,7 +7,7 @@ use crate::{
 
 /// The failure of a `dev` command.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub enum DevError {
     #[error("no grid was started with the state `{0}`; start one with `millgrid dev`")]
     NoState(PathBuf),
     #[error(
@@ -70,7 +70,7 @@ pub enum Failure {
     #[error("{member} can't be bootstrapped: {message}; start another grid with --state DIR")]
     Bootstrap { member: String, message: String },
     #[error(transparent)]
-    Identity(#[from] identity::Problem),
+    Identity(#[from] identity::AuthorityError),
     #[error(transparent)]
     S3(#[from] dev_s3::Failure),
     #[error("can't {what} `{path}`: {source}; check its permissions and its disk, or choose another --state")]
@@ -79,7 +79,7 @@ pub enum Failure {
     Other(String),
 }
 
-impl Failure {
+impl DevError {
     pub fn file(what: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| Self::File { what, path, source }

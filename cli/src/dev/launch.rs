@@ -12,7 +12,7 @@ use std::{
 use rustix::fs::Mode;
 
 use super::{
-    failure::Failure,
+    failure::DevError,
     process::ProcessId,
     record::{Kind, Member, Record},
     settings::REGION,
@@ -25,7 +25,7 @@ use super::{
 const TAIL_BYTES: usize = 2_000;
 
 /// A process that we started and may wait for.
-pub struct Started {
+pub struct ChildProcess {
     pub name: String,
     pub id: ProcessId,
     child: Child,
@@ -33,7 +33,7 @@ pub struct Started {
 
 /// Starts a coordinator, a worker or the S3 endpoint, and writes it down. It is in a session of its own: neither
 /// Ctrl-C nor the end of the terminal reaches it.
-pub fn start(state: &State, record: &Record, member: &Member) -> Result<Started, Failure> {
+pub fn start(state: &State, record: &Record, member: &Member) -> Result<ChildProcess, DevError> {
     let name = &member.name;
     let mut command = match member.kind {
         Kind::Coordinator => with_config(beside("millgrid-coordinator")?, &state.config(name)),
@@ -51,36 +51,36 @@ pub fn start(state: &State, record: &Record, member: &Member) -> Result<Started,
             command.args(["dev", "s3-server", "--listen", &listen, "--root"]).arg(state.s3());
             command
         }
-        Kind::Keeper => return Err(Failure::Keeper(name.clone())),
+        Kind::Keeper => return Err(DevError::Keeper(name.clone())),
     };
     if member.kind == Kind::Worker && tree::keeper(&state.disk(name)).is_none() {
         // Without its keeper the worker counts as a new machine, to which an old Spot notice doesn't apply.
         spot::withdraw(&state.disk(name))?;
     }
     let log = state.log(name);
-    let output = OpenOptions::new().create(true).append(true).open(&log).map_err(Failure::file("write", &log))?;
-    let copy = output.try_clone().map_err(Failure::file("write", &log))?;
+    let output = OpenOptions::new().create(true).append(true).open(&log).map_err(DevError::file("write", &log))?;
+    let copy = output.try_clone().map_err(DevError::file("write", &log))?;
     set_environment(&mut command, state, record)?;
     command.current_dir(state.path()).stdin(Stdio::null()).stdout(output).stderr(copy);
     own_session(&mut command, record.sandbox);
-    let child = command.spawn().map_err(Failure::file("start", command.get_program()))?;
+    let child = command.spawn().map_err(DevError::file("start", command.get_program()))?;
     // The child has not been reaped, so its pid can't have been reused even if it exited at once.
     let id = ProcessId::of(child.id() as i32).ok_or_else(|| ended(state, name, "at once".to_owned()))?;
     state.change_record(|record| {
         record.processes.insert(name.clone(), id.clone());
         record.stopped = false;
     })?;
-    Ok(Started { name: name.clone(), id, child })
+    Ok(ChildProcess { name: name.clone(), id, child })
 }
 
-impl Started {
+impl ChildProcess {
     /// The exit status, if the process has exited.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()
     }
 
     /// Fails if the process has exited.
-    pub fn check(&mut self, state: &State) -> Result<(), Failure> {
+    pub fn check(&mut self, state: &State) -> Result<(), DevError> {
         match self.ended() {
             Some(status) => Err(ended(state, &self.name, status.to_string())),
             None => Ok(()),
@@ -89,13 +89,13 @@ impl Started {
 }
 
 /// The error of a process that ended by itself, with the end of its log.
-fn ended(state: &State, name: &str, how: String) -> Failure {
+fn ended(state: &State, name: &str, how: String) -> DevError {
     let log = state.log(name);
     let text = fs::read(&log).unwrap_or_default();
     let tail = String::from_utf8_lossy(&text[text.len().saturating_sub(TAIL_BYTES)..]);
     let lines: Vec<&str> = tail.lines().collect();
     let tail = lines[lines.len().saturating_sub(5)..].join("\n");
-    Failure::Ended { name: name.to_owned(), how, log, tail }
+    DevError::Ended { name: name.to_owned(), how, log, tail }
 }
 
 fn with_config(program: PathBuf, config: &Path) -> Command {
@@ -105,7 +105,7 @@ fn with_config(program: PathBuf, config: &Path) -> Command {
 }
 
 /// Sets the child's environment, without inherited variables that would override the configuration files.
-fn set_environment(command: &mut Command, state: &State, record: &Record) -> Result<(), Failure> {
+fn set_environment(command: &mut Command, state: &State, record: &Record) -> Result<(), DevError> {
     for (name, _) in env::vars_os() {
         let text = name.to_string_lossy();
         let foreign =
@@ -147,19 +147,19 @@ fn own_session(command: &mut Command, is_private: bool) {
 }
 
 /// A program of ours in the folder of this one.
-pub fn beside(name: &str) -> Result<PathBuf, Failure> {
+pub fn beside(name: &str) -> Result<PathBuf, DevError> {
     let path = this_program()?.with_file_name(name);
-    if path.is_file() { Ok(path) } else { Err(Failure::NoBinary(path)) }
+    if path.is_file() { Ok(path) } else { Err(DevError::NoBinary(path)) }
 }
 
-fn this_program() -> Result<PathBuf, Failure> {
-    env::current_exe().map_err(Failure::file("find", "the path of this program"))
+fn this_program() -> Result<PathBuf, DevError> {
+    env::current_exe().map_err(DevError::file("find", "the path of this program"))
 }
 
 /// Random bytes in hexadecimal.
-pub fn random_hex(bytes: usize) -> Result<String, Failure> {
+pub fn random_hex(bytes: usize) -> Result<String, DevError> {
     let mut random = vec![0; bytes];
     let path = "/dev/urandom";
-    File::open(path).and_then(|mut file| file.read_exact(&mut random)).map_err(Failure::file("read", path))?;
+    File::open(path).and_then(|mut file| file.read_exact(&mut random)).map_err(DevError::file("read", path))?;
     Ok(hex::encode(random))
 }

@@ -6,10 +6,10 @@ use proto::v1::{Capacity, PoolSettings, SetPoolRequest};
 
 use super::{
     control,
-    failure::Failure,
+    failure::DevError,
     launch,
     record::{Kind, Member, Record},
-    settings::{self, Share},
+    settings::{self, WorkerShare},
     start,
     state::State,
     tree, users,
@@ -17,7 +17,7 @@ use super::{
 use crate::{identity::Role, submission::build::proto_duration};
 
 /// A machine that is idle this long is stopped. The time is short because a user is watching.
-const IDLE: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A pool that is wanted.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,8 +46,8 @@ pub fn parse(text: &str) -> Result<Pool, String> {
 }
 
 /// Makes the pool, or gives the one of an earlier start these bounds.
-pub async fn make(state: &State, record: &Record, pool: &Pool) -> Result<(), Failure> {
-    let share = Share::of(state, record)?;
+pub async fn make(state: &State, record: &Record, pool: &Pool) -> Result<(), DevError> {
+    let share = WorkerShare::of(state, record)?;
     let machine = Capacity {
         cpu_milli: u64::from(record.worker_cpus) * 1_000,
         memory_mib: share.memory_mib,
@@ -57,14 +57,14 @@ pub async fn make(state: &State, record: &Record, pool: &Pool) -> Result<(), Fai
     let settings = PoolSettings {
         min: Some(pool.min),
         max: Some(pool.max),
-        idle: Some(proto_duration(IDLE)),
+        idle: Some(proto_duration(IDLE_TIMEOUT)),
         // These machines cost nothing.
         backlog: Some(proto_duration(Duration::ZERO)),
         boot: Some(proto_duration(Duration::from_millis(record.boot_ms))),
         machine: Some(machine),
         ..PoolSettings::default()
     };
-    let failed = |error: client::Error| Failure::Other(format!("pool `{}`: {error}", pool.name));
+    let failed = |error: client::Error| DevError::Other(format!("pool `{}`: {error}", pool.name));
     let grid = users::grid(state).map_err(failed)?;
     let mut request =
         SetPoolRequest { name: pool.name.clone(), settings: Some(settings), create: true, ..Default::default() };
@@ -78,7 +78,7 @@ pub async fn make(state: &State, record: &Record, pool: &Pool) -> Result<(), Fai
 }
 
 /// Starts a machine, or stops it for good. Repeating either is harmless.
-pub async fn obey(state: &State, verb: Verb, pool: &str, name: &str) -> Result<(), Failure> {
+pub async fn obey(state: &State, verb: Verb, pool: &str, name: &str) -> Result<(), DevError> {
     // An earlier call may have ended with its coordinator, after it had started the process and before it had recorded it.
     let record = match tree::agent(&state.config(name)) {
         Some(agent) => state.change_record(|record| _ = record.processes.insert(name.to_owned(), agent))?,
@@ -104,10 +104,10 @@ pub async fn obey(state: &State, verb: Verb, pool: &str, name: &str) -> Result<(
     }
 }
 
-fn start_one(state: &State, pool: &str, name: &str) -> Result<(), Failure> {
+fn start_one(state: &State, pool: &str, name: &str) -> Result<(), DevError> {
     start::issue(&state.ca(), Role::Worker, name, name)?;
     let record = state.change_record(|record| _ = record.machines.insert(name.to_owned()))?;
-    let share = Share::of(state, &record)?;
+    let share = WorkerShare::of(state, &record)?;
     let number = |variable: &str| env::var(format!("MILLGRID_MACHINE_{variable}")).ok()?.parse::<f64>().ok();
     let mut worker = settings::worker(state, &record, &share, name, 0)?;
     worker["pool"] = pool.into();

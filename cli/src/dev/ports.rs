@@ -2,18 +2,18 @@ use std::net::{Ipv4Addr, TcpListener};
 
 use serde::{Deserialize, Serialize};
 
-use super::{failure::Failure, record::COORDINATORS};
+use super::{failure::DevError, record::COORDINATORS};
 
 /// The default base port.
 pub const DEFAULT_BASE: u16 = 7070;
 /// Busy ports are passed over in steps of this, so that three neighbours stay together.
-const STEP: u16 = 10;
+const PORT_STRIDE: u16 = 10;
 /// The most steps that the search for free ports takes.
-const STEPS: u16 = 200;
-const PEER: u16 = 100;
-const HTTP: u16 = 1000;
-const S3: u16 = 2000;
-const HEALTH: u16 = 3000;
+const SEARCH_STEPS: u16 = 200;
+const PEER_OFFSET: u16 = 100;
+const HTTP_OFFSET: u16 = 1000;
+const S3_OFFSET: u16 = 2000;
+const HEALTH_OFFSET: u16 = 3000;
 
 /// The thirteen ports of a grid, all at fixed distances from the first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,12 +26,12 @@ pub struct Ports {
 
 impl Ports {
     /// The first ports at or above `base` that are free now.
-    pub fn find(base: u16) -> Result<Self, Failure> {
-        let last = base.saturating_add(STEP * STEPS).min(u16::MAX - HEALTH - 2);
-        let mut candidates = (base..=last).step_by(STEP.into()).map(|found| Self { base: found, asked: base });
+    pub fn find(base: u16) -> Result<Self, DevError> {
+        let last = base.saturating_add(PORT_STRIDE * SEARCH_STEPS).min(u16::MAX - HEALTH_OFFSET - 2);
+        let mut candidates = (base..=last).step_by(PORT_STRIDE.into()).map(|found| Self { base: found, asked: base });
         candidates
             .find(|ports| ports.busy().is_none())
-            .ok_or(Failure::NoPorts { from: base, to: last.saturating_add(HEALTH + 2) })
+            .ok_or(DevError::NoPorts { from: base, to: last.saturating_add(HEALTH_OFFSET + 2) })
     }
 
     /// Whether these ports satisfy a request for `base`: it is their actual or their requested base.
@@ -61,19 +61,19 @@ impl Ports {
     }
 
     pub fn peer(&self, coordinator: &str) -> u16 {
-        self.base + PEER + place(coordinator)
+        self.base + PEER_OFFSET + place(coordinator)
     }
 
     pub fn http(&self, coordinator: &str) -> u16 {
-        self.base + HTTP + place(coordinator)
+        self.base + HTTP_OFFSET + place(coordinator)
     }
 
     pub fn health(&self, coordinator: &str) -> u16 {
-        self.base + HEALTH + place(coordinator)
+        self.base + HEALTH_OFFSET + place(coordinator)
     }
 
     pub fn s3(&self) -> u16 {
-        self.base + S3
+        self.base + S3_OFFSET
     }
 
     fn all(&self) -> impl Iterator<Item = u16> {
@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn all_ports_shift_together_past_a_busy_one() {
         // Another program may take the port between the two calls; then the next ones are as good.
-        let found = (23_000..24_000).step_by(STEP.into()).find_map(|base| {
+        let found = (23_000..24_000).step_by(PORT_STRIDE.into()).find_map(|base| {
             let first = Ports::find(base).unwrap();
             let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, first.http("c2"))).ok()?;
             Some((first, taken))

@@ -5,7 +5,7 @@ use tokio::{
     signal::unix::{SignalKind, signal},
 };
 
-use super::failure::Failure;
+use super::failure::DevError;
 
 /// Where to serve which folder; the credentials are in the environment, which other users can't read.
 #[derive(Debug, Clone, clap::Args)]
@@ -17,16 +17,16 @@ pub struct ServerArgs {
 }
 
 /// Serves until SIGTERM.
-pub async fn run(args: ServerArgs) -> Result<(), Failure> {
-    let variable = |name: &str| env::var(name).map_err(|_| Failure::Other(format!("{name} is not set")));
+pub async fn run(args: ServerArgs) -> Result<(), DevError> {
+    let variable = |name: &str| env::var(name).map_err(|_| DevError::Other(format!("{name} is not set")));
     let credentials = dev_s3::Credentials {
         access_key: variable("AWS_ACCESS_KEY_ID")?,
         secret_key: variable("AWS_SECRET_ACCESS_KEY")?,
     };
     let listener = TcpListener::bind(args.listen).await;
-    let listener = listener.map_err(|error| Failure::Other(format!("can't listen on {}: {error}", args.listen)))?;
+    let listener = listener.map_err(|error| DevError::Other(format!("can't listen on {}: {error}", args.listen)))?;
     let mut terminate =
-        signal(SignalKind::terminate()).map_err(|error| Failure::Other(format!("can't handle signals: {error}")))?;
+        signal(SignalKind::terminate()).map_err(|error| DevError::Other(format!("can't handle signals: {error}")))?;
     // SIGHUP is ignored: the server ends with its grid.
     let _hangup = signal(SignalKind::hangup());
     let shutdown = async move {

@@ -5,7 +5,7 @@ use std::{env, fs, path::PathBuf};
 use serde_json::{Value, json};
 
 use super::{
-    failure::Failure,
+    failure::DevError,
     record::{COORDINATORS, Record},
     state::State,
     status::quoted,
@@ -25,9 +25,9 @@ const HISTORY_PAUSE: &str = "1s";
 pub const REGION: &str = "us-east-1";
 
 /// Writes the files of all coordinators and workers.
-pub fn write(state: &State, record: &Record) -> Result<(), Failure> {
-    let share = Share::of(state, record)?;
-    let program = text(env::current_exe().map_err(Failure::file("find", "the path of this program"))?)?;
+pub fn write(state: &State, record: &Record) -> Result<(), DevError> {
+    let share = WorkerShare::of(state, record)?;
+    let program = text(env::current_exe().map_err(DevError::file("find", "the path of this program"))?)?;
     let fleet = format!("{} dev machine --state {}", quoted(&program), quoted(&text(state.path().to_owned())?));
     let ca = text(state.ca().join("ca.pem"))?;
     let file = |name: &str, ending: &str| text(state.ca().join(format!("{name}.{ending}")));
@@ -70,17 +70,25 @@ pub fn write(state: &State, record: &Record) -> Result<(), Failure> {
         write_one(state, &name, &worker)?;
     }
     for folder in [state.logs(), state.secrets(), state.s3().join("dev")] {
-        fs::create_dir_all(&folder).map_err(Failure::file("make", folder))?;
+        fs::create_dir_all(&folder).map_err(DevError::file("make", folder))?;
     }
     Ok(())
 }
 
-fn text(path: PathBuf) -> Result<String, Failure> {
-    path.into_os_string().into_string().map_err(|path| Failure::Other(format!("{} is not valid UTF-8", path.display())))
+fn text(path: PathBuf) -> Result<String, DevError> {
+    path.into_os_string()
+        .into_string()
+        .map_err(|path| DevError::Other(format!("{} is not valid UTF-8", path.display())))
 }
 
 /// The configuration of a worker.
-pub fn worker(state: &State, record: &Record, share: &Share, name: &str, number: usize) -> Result<Value, Failure> {
+pub fn worker(
+    state: &State,
+    record: &Record,
+    share: &WorkerShare,
+    name: &str,
+    number: usize,
+) -> Result<Value, DevError> {
     let file = |ending: &str| text(state.ca().join(format!("{name}.{ending}")));
     let mut worker = json!({
         "name": name,
@@ -119,15 +127,15 @@ pub fn default_worker_cpus(workers: u32) -> u32 {
 }
 
 /// Writes a configuration file.
-pub fn write_one(state: &State, name: &str, content: &Value) -> Result<(), Failure> {
+pub fn write_one(state: &State, name: &str, content: &Value) -> Result<(), DevError> {
     let path = state.config(name);
-    let text = toml::to_string(content).map_err(|error| Failure::Other(format!("{}: {error}", path.display())))?;
+    let text = toml::to_string(content).map_err(|error| DevError::Other(format!("{}: {error}", path.display())))?;
     let folder = path.parent().unwrap_or(state.path());
-    fs::create_dir_all(folder).and_then(|()| fs::write(&path, text)).map_err(Failure::file("write", &path))
+    fs::create_dir_all(folder).and_then(|()| fs::write(&path, text)).map_err(DevError::file("write", &path))
 }
 
 /// Each worker's share of memory and disk. Shares are equal, and together don't exceed the machine's capacity.
-pub struct Share {
+pub struct WorkerShare {
     /// The share of memory.
     pub memory_mib: u64,
     /// The share of the disk, used space included: no task could ever get more.
@@ -136,12 +144,12 @@ pub struct Share {
     pub free_disk_mib: u64,
 }
 
-impl Share {
+impl WorkerShare {
     /// The share of each worker of a grid.
-    pub fn of(state: &State, record: &Record) -> Result<Self, Failure> {
+    pub fn of(state: &State, record: &Record) -> Result<Self, DevError> {
         let workers = u64::from((record.workers + record.most_machines).max(1));
         let path = state.path();
-        let disk = rustix::fs::statvfs(path).map_err(|error| Failure::file("look at", path)(error.into()))?;
+        let disk = rustix::fs::statvfs(path).map_err(|error| DevError::file("look at", path)(error.into()))?;
         let mib = |blocks: u64| (blocks * disk.f_frsize) >> 20;
         Ok(Self {
             memory_mib: (memory_mib()? / workers).max(1),
@@ -152,12 +160,13 @@ impl Share {
 }
 
 /// The memory of the machine, or the cgroup's limit if that is less.
-fn memory_mib() -> Result<u64, Failure> {
+fn memory_mib() -> Result<u64, DevError> {
     let path = "/proc/meminfo";
-    let text = fs::read_to_string(path).map_err(Failure::file("read", path))?;
+    let text = fs::read_to_string(path).map_err(DevError::file("read", path))?;
     let kib =
         text.lines().find_map(|line| line.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse::<u64>().ok());
-    let machine = kib.ok_or_else(|| Failure::Other(format!("`{path}` doesn't contain the size of the memory")))? / 1024;
+    let machine =
+        kib.ok_or_else(|| DevError::Other(format!("`{path}` doesn't contain the size of the memory")))? / 1024;
     let limit = fs::read_to_string("/sys/fs/cgroup/memory.max").ok().and_then(|text| text.trim().parse::<u64>().ok());
     Ok(limit.map_or(machine, |bytes| machine.min(bytes >> 20)))
 }

@@ -11,8 +11,8 @@ use super::{
     StartArgs,
     bootstrap::Members,
     context,
-    failure::Failure,
-    launch::{self, Started},
+    failure::DevError,
+    launch::{self, ChildProcess},
     machines,
     ports::{DEFAULT_BASE, Ports},
     process::ProcessId,
@@ -30,19 +30,19 @@ use crate::{
 };
 
 /// The polling interval while waiting for a process or the grid to come up.
-const POLL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The timeout for the whole start.
-const PATIENCE: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval between checks for processes that have exited.
-const REAP: Duration = Duration::from_millis(200);
+const REAP_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Starts a grid; in the foreground it also waits until it is to end.
-pub async fn run(args: StartArgs) -> Result<(), Failure> {
+pub async fn run(args: StartArgs) -> Result<(), DevError> {
     if args.sandbox && !rustix::process::geteuid().is_root() {
-        return Err(Failure::NotRoot);
+        return Err(DevError::NotRoot);
     }
     let mut signals = Signals::new(&[libc::SIGINT, libc::SIGTERM, libc::SIGHUP])
-        .map_err(|error| Failure::Other(format!("can't handle signals: {error}")))?;
+        .map_err(|error| DevError::Other(format!("can't handle signals: {error}")))?;
     let mut state = match (&args.state.state, args.ephemeral) {
         (None, true) => State::temporary()?,
         (chosen, _) => State::chosen(chosen.clone())?,
@@ -51,18 +51,18 @@ pub async fn run(args: StartArgs) -> Result<(), Failure> {
         state.check_way()?;
     }
     state.create()?;
-    let Some(lock) = state.lock()? else { return Err(Failure::Running(state.path().to_owned())) };
+    let Some(lock) = state.lock()? else { return Err(DevError::Running(state.path().to_owned())) };
     let record = prepare(&state, &args)?;
     let started = tokio::select! {
         started = bring_up(&state, &record) => started,
-        _ = signals.any() => Err(Failure::Interrupted),
+        _ = signals.any() => Err(DevError::Interrupted),
     };
     let (processes, leader) = match started {
         Ok(up) => up,
         Err(failure) => {
             // A partly started grid is stopped. Its logs are kept, unless an ephemeral start was interrupted.
             stop::everything(&state, &state.started()?).await?;
-            if args.ephemeral && matches!(failure, Failure::Interrupted) {
+            if args.ephemeral && matches!(failure, DevError::Interrupted) {
                 state.remove()?;
             }
             return Err(failure);
@@ -88,25 +88,25 @@ pub async fn run(args: StartArgs) -> Result<(), Failure> {
 }
 
 /// Writes all files that must exist before the first process is started.
-fn prepare(state: &State, args: &StartArgs) -> Result<Record, Failure> {
+fn prepare(state: &State, args: &StartArgs) -> Result<Record, DevError> {
     for program in ["millgrid-coordinator", "millgrid-worker"] {
         launch::beside(program)?;
     }
     let before = state.record()?;
     if args.ephemeral && before.is_some() {
-        return Err(Failure::KeptState(state.path().to_owned()));
+        return Err(DevError::KeptState(state.path().to_owned()));
     }
     if before.as_ref().is_some_and(Record::is_alive) {
-        return Err(Failure::Running(state.path().to_owned()));
+        return Err(DevError::Running(state.path().to_owned()));
     }
     let ports = match &before {
         None => Ports::find(args.port_base.unwrap_or(DEFAULT_BASE))?,
         Some(before) => {
             if args.port_base.is_some_and(|base| !before.ports.answer_to(base)) {
-                return Err(Failure::OtherPorts { made: before.ports.base() });
+                return Err(DevError::OtherPorts { made: before.ports.base() });
             }
             if let Some(port) = before.ports.busy() {
-                return Err(Failure::PortBusy { port });
+                return Err(DevError::PortBusy { port });
             }
             before.ports
         }
@@ -138,7 +138,7 @@ fn prepare(state: &State, args: &StartArgs) -> Result<Record, Failure> {
 }
 
 /// The authority stays; the certificates are new at every start, so that none ever expires in use.
-fn issue_certificates(state: &State, record: &Record) -> Result<(), Failure> {
+fn issue_certificates(state: &State, record: &Record) -> Result<(), DevError> {
     let ca = state.ca();
     // An authority from an earlier release has no issuing certificates, and is replaced.
     if !ca.join("ca.pem").exists() || !ca.join("c1-issuer.pem").exists() {
@@ -156,16 +156,16 @@ fn issue_certificates(state: &State, record: &Record) -> Result<(), Failure> {
 }
 
 /// A new certificate in the place of the one that there was.
-pub fn issue(ca: &Path, role: Role, name: &str, file: &str) -> Result<(), Failure> {
+pub fn issue(ca: &Path, role: Role, name: &str, file: &str) -> Result<(), DevError> {
     // Each certificate has its own staging folder, since several may be issued at once.
     let fresh = ca.join(format!("new-{file}"));
     let _ = fs::remove_dir_all(&fresh);
     let issued = identity::issue_cert(ca, role, name, &[], &fresh)?;
     for (from, end) in [(issued.key, "key"), (issued.cert, "pem")] {
         let to = ca.join(format!("{file}.{end}"));
-        fs::rename(from, &to).map_err(Failure::file("write", to))?;
+        fs::rename(from, &to).map_err(DevError::file("write", to))?;
     }
-    fs::remove_dir(&fresh).map_err(Failure::file("remove", fresh))
+    fs::remove_dir(&fresh).map_err(DevError::file("remove", fresh))
 }
 
 /// The owner of the jobs that are submitted with the client's certificate.
@@ -181,11 +181,11 @@ fn user() -> String {
 }
 
 /// Starts everything and waits for it; the processes, and the leader's name.
-async fn bring_up(state: &State, record: &Record) -> Result<(Vec<Started>, String), Failure> {
+async fn bring_up(state: &State, record: &Record) -> Result<(Vec<ChildProcess>, String), DevError> {
     let of = |kind: Kind| record.members().into_iter().filter(move |member| member.kind == kind);
     let servers = of(Kind::Coordinator).chain(of(Kind::S3)).map(|member| launch::start(state, record, &member));
     let processes = servers.collect::<Result<Vec<_>, _>>()?;
-    let mut wait = Wait { state, processes, until: Instant::now() + PATIENCE };
+    let mut wait = Startup { state, processes, until: Instant::now() + START_TIMEOUT };
     for port in COORDINATORS.iter().map(|name| record.ports.grpc(name)).chain([record.ports.s3()]) {
         wait.until("not all processes listen", async || listens(port).await.then_some(())).await?;
     }
@@ -209,15 +209,15 @@ async fn bring_up(state: &State, record: &Record) -> Result<(Vec<Started>, Strin
 }
 
 /// The processes that were started, and the deadline of the whole start.
-struct Wait<'a> {
+struct Startup<'a> {
     state: &'a State,
-    processes: Vec<Started>,
+    processes: Vec<ChildProcess>,
     until: Instant,
 }
 
-impl Wait<'_> {
+impl Startup<'_> {
     /// Polls `look` until it returns a value; fails when a process exits or the deadline passes.
-    async fn until<T>(&mut self, otherwise: &str, mut look: impl AsyncFnMut() -> Option<T>) -> Result<T, Failure> {
+    async fn until<T>(&mut self, otherwise: &str, mut look: impl AsyncFnMut() -> Option<T>) -> Result<T, DevError> {
         loop {
             if let Some(found) = look().await {
                 return Ok(found);
@@ -227,9 +227,9 @@ impl Wait<'_> {
             }
             if Instant::now() > self.until {
                 let logs = self.state.logs();
-                return Err(Failure::TooLate { what: otherwise.to_owned(), seconds: PATIENCE.as_secs(), logs });
+                return Err(DevError::TooLate { what: otherwise.to_owned(), seconds: START_TIMEOUT.as_secs(), logs });
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -254,7 +254,7 @@ fn banner(state: &State, record: &Record, leader: &str) -> String {
         format!("   gRPC       127.0.0.1:{first}  {second}  {third}"),
         format!("   S3         {}   s3://dev  ->  {path}/s3/dev", record.s3_url()),
     ];
-    if let Ok(share) = settings::Share::of(state, record)
+    if let Ok(share) = settings::WorkerShare::of(state, record)
         && record.workers > 1
     {
         lines.push(format!(
@@ -292,8 +292,8 @@ fn shortened(path: &Path) -> String {
 }
 
 /// Waits for a signal, and says which processes ended meanwhile.
-async fn watch(mut processes: Vec<Started>, signals: &mut Signals) {
-    let mut ticks = interval(REAP);
+async fn watch(mut processes: Vec<ChildProcess>, signals: &mut Signals) {
+    let mut ticks = interval(REAP_INTERVAL);
     loop {
         tokio::select! {
             _ = signals.any() => return,

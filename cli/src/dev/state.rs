@@ -9,11 +9,12 @@ use std::{
 use rustix::fs::FlockOperation;
 use walkdir::WalkDir;
 
-use super::{failure::Failure, record::Record};
+use super::{failure::DevError, record::Record};
 use crate::files;
 
 /// Entries that a start may create in the folder before it writes the record.
-const MADE_FIRST: [&str; 8] = ["lock", "record.lock", "dev.json.new", "ca", "config", "log", "s3", "s3-credentials"];
+const INITIAL_ENTRIES: [&str; 8] =
+    ["lock", "record.lock", "dev.json.new", "ca", "config", "log", "s3", "s3-credentials"];
 
 /// The folder of one grid.
 ///
@@ -36,7 +37,7 @@ pub struct State {
 
 impl State {
     /// The folder that is meant, which need not exist.
-    pub fn chosen(state: Option<PathBuf>) -> Result<Self, Failure> {
+    pub fn chosen(state: Option<PathBuf>) -> Result<Self, DevError> {
         let path = match state {
             Some(path) => path,
             None => default_path()?,
@@ -45,16 +46,16 @@ impl State {
     }
 
     /// The folder of a grid that was started once.
-    pub fn existing(state: Option<PathBuf>) -> Result<Self, Failure> {
+    pub fn existing(state: Option<PathBuf>) -> Result<Self, DevError> {
         let state = Self::chosen(state)?;
-        if state.record_path().exists() { Ok(state) } else { Err(Failure::NoState(state.path)) }
+        if state.record_path().exists() { Ok(state) } else { Err(DevError::NoState(state.path)) }
     }
 
     /// A temporary folder, removed when the grid is stopped.
-    pub fn temporary() -> Result<Self, Failure> {
+    pub fn temporary() -> Result<Self, DevError> {
         let parent = env::temp_dir();
         let made = tempfile::Builder::new().prefix("millgrid-dev-").tempdir_in(&parent);
-        Ok(Self { path: resolved(made.map_err(Failure::file("create a directory in", parent))?.keep())? })
+        Ok(Self { path: resolved(made.map_err(DevError::file("create a directory in", parent))?.keep())? })
     }
 
     /// Whether this is the default state folder.
@@ -63,44 +64,44 @@ impl State {
     }
 
     /// Creates the folder. A folder with unrelated files is refused: `reset` would delete them.
-    pub fn create(&mut self) -> Result<(), Failure> {
+    pub fn create(&mut self) -> Result<(), DevError> {
         let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.path);
-        made.map_err(Failure::file("make", &self.path))?;
+        made.map_err(DevError::file("make", &self.path))?;
         self.path = resolved(std::mem::take(&mut self.path))?;
         if self.record_path().exists() {
             return self.keep_private();
         }
         let mut names = Vec::new();
-        for entry in fs::read_dir(&self.path).map_err(Failure::file("read", &self.path))? {
-            names.push(entry.map_err(Failure::file("read", &self.path))?.file_name());
+        for entry in fs::read_dir(&self.path).map_err(DevError::file("read", &self.path))? {
+            names.push(entry.map_err(DevError::file("read", &self.path))?.file_name());
         }
         // A start that was cut short before it wrote the record left some of these.
-        let ours = names.iter().all(|name| MADE_FIRST.iter().any(|known| name == known));
+        let ours = names.iter().all(|name| INITIAL_ENTRIES.iter().any(|known| name == known));
         if names.is_empty() || (ours && names.iter().any(|name| name == "lock")) {
             self.keep_private()
         } else {
-            Err(Failure::ForeignFolder(self.path.clone()))
+            Err(DevError::ForeignFolder(self.path.clone()))
         }
     }
 
     /// Closes the folder to other users: it holds keys, and the specs and environments of jobs.
-    fn keep_private(&self) -> Result<(), Failure> {
+    fn keep_private(&self) -> Result<(), DevError> {
         let private = fs::Permissions::from_mode(0o700);
-        fs::set_permissions(&self.path, private).map_err(Failure::file("restrict access to", &self.path))
+        fs::set_permissions(&self.path, private).map_err(DevError::file("restrict access to", &self.path))
     }
 
     /// Fails if other users can't traverse a parent folder: sandboxed tasks could not reach their directories.
-    pub fn check_way(&self) -> Result<(), Failure> {
+    pub fn check_way(&self) -> Result<(), DevError> {
         let is_closed =
             |folder: &&Path| fs::metadata(folder).is_ok_and(|found| found.permissions().mode() & 0o001 == 0);
         match self.path.ancestors().skip(1).find(is_closed) {
-            Some(folder) => Err(Failure::Closed(folder.to_owned())),
+            Some(folder) => Err(DevError::Closed(folder.to_owned())),
             None => Ok(()),
         }
     }
 
     /// Lets others pass through the folder, once all that is in it is closed to them. Workers open theirs.
-    pub fn let_tasks_through(&self) -> Result<(), Failure> {
+    pub fn let_tasks_through(&self) -> Result<(), DevError> {
         let set = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode));
         let close = || -> io::Result<()> {
             // The lock file is created now so that it is made private too: any user who can open it can hold it.
@@ -115,52 +116,52 @@ impl State {
             }
             set(&self.path, 0o711)
         };
-        close().map_err(Failure::file("deny tasks access to the files in", &self.path))
+        close().map_err(DevError::file("deny tasks access to the files in", &self.path))
     }
 
     /// Locks the folder until the returned file is dropped; `None` if another process holds the lock.
-    pub fn lock(&self) -> Result<Option<File>, Failure> {
+    pub fn lock(&self) -> Result<Option<File>, DevError> {
         let path = self.path.join("lock");
-        let file = File::create(&path).map_err(Failure::file("write", &path))?;
+        let file = File::create(&path).map_err(DevError::file("write", &path))?;
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => Ok(Some(file)),
             Err(rustix::io::Errno::WOULDBLOCK) => Ok(None),
-            Err(error) => Err(Failure::file("lock", path)(error.into())),
+            Err(error) => Err(DevError::file("lock", path)(error.into())),
         }
     }
 
     /// As `lock`, of a folder that may be gone: then there is nothing to lock.
-    pub fn lock_if_there(&self) -> Result<Option<Option<File>>, Failure> {
+    pub fn lock_if_there(&self) -> Result<Option<Option<File>>, DevError> {
         if self.path.exists() { Ok(self.lock()?.map(Some)) } else { Ok(Some(None)) }
     }
 
     /// The grid's record; `None` before its first start.
-    pub fn record(&self) -> Result<Option<Record>, Failure> {
+    pub fn record(&self) -> Result<Option<Record>, DevError> {
         let path = self.record_path();
-        let bytes = files::if_there(fs::read(&path)).map_err(Failure::file("read", &path))?;
+        let bytes = files::if_there(fs::read(&path)).map_err(DevError::file("read", &path))?;
         let record = bytes.map(|bytes| serde_json::from_slice::<Record>(&bytes)).transpose();
-        record.map_err(|error| Failure::file("read", path)(error.into()))
+        record.map_err(|error| DevError::file("read", path)(error.into()))
     }
 
     /// As `record`, of a grid that must have been started once.
-    pub fn started(&self) -> Result<Record, Failure> {
-        self.record()?.ok_or_else(|| Failure::NoState(self.path.clone()))
+    pub fn started(&self) -> Result<Record, DevError> {
+        self.record()?.ok_or_else(|| DevError::NoState(self.path.clone()))
     }
 
     /// Writes the record anew.
-    pub fn write_record(&self, record: &Record) -> Result<(), Failure> {
+    pub fn write_record(&self, record: &Record) -> Result<(), DevError> {
         let path = self.record_path();
-        let text = serde_json::to_vec_pretty(record).map_err(|error| Failure::file("write", &path)(error.into()))?;
+        let text = serde_json::to_vec_pretty(record).map_err(|error| DevError::file("write", &path)(error.into()))?;
         let new = self.path.join("dev.json.new");
-        fs::write(&new, text).and_then(|()| fs::rename(&new, &path)).map_err(Failure::file("write", path))
+        fs::write(&new, text).and_then(|()| fs::rename(&new, &path)).map_err(DevError::file("write", path))
     }
 
     /// Changes the record while no other process does.
-    pub fn change_record(&self, change: impl FnOnce(&mut Record)) -> Result<Record, Failure> {
+    pub fn change_record(&self, change: impl FnOnce(&mut Record)) -> Result<Record, DevError> {
         let path = self.path.join("record.lock");
-        let lock = File::create(&path).map_err(Failure::file("write", &path))?;
+        let lock = File::create(&path).map_err(DevError::file("write", &path))?;
         rustix::fs::flock(&lock, FlockOperation::LockExclusive)
-            .map_err(|error| Failure::file("lock", path)(error.into()))?;
+            .map_err(|error| DevError::file("lock", path)(error.into()))?;
         let mut record = self.started()?;
         change(&mut record);
         self.write_record(&record)?;
@@ -168,8 +169,8 @@ impl State {
     }
 
     /// Deletes everything.
-    pub fn remove(&self) -> Result<(), Failure> {
-        remove_tree(&self.path).map_err(Failure::file("remove", &self.path))
+    pub fn remove(&self) -> Result<(), DevError> {
+        remove_tree(&self.path).map_err(DevError::file("remove", &self.path))
     }
 
     pub fn path(&self) -> &Path {
@@ -207,22 +208,22 @@ impl State {
     }
 
     /// The key pair of the S3 endpoint, drawn when there is none.
-    pub fn s3_credentials(&self) -> Result<dev_s3::Credentials, Failure> {
+    pub fn s3_credentials(&self) -> Result<dev_s3::Credentials, DevError> {
         let path = self.path.join("s3-credentials");
         let text = match fs::read_to_string(&path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let text = format!("MILLGRID{}\n{}\n", super::launch::random_hex(6)?, super::launch::random_hex(20)?);
-                files::create(&path, text.as_bytes(), 0o600).map_err(Failure::file("write", &path))?;
+                files::create(&path, text.as_bytes(), 0o600).map_err(DevError::file("write", &path))?;
                 text
             }
-            Err(error) => return Err(Failure::file("read", path)(error)),
+            Err(error) => return Err(DevError::file("read", path)(error)),
         };
         match text.split_whitespace().collect::<Vec<_>>()[..] {
             [access_key, secret_key] => {
                 Ok(dev_s3::Credentials { access_key: access_key.to_owned(), secret_key: secret_key.to_owned() })
             }
-            _ => Err(Failure::Other(format!("`{}` doesn't hold two words", path.display()))),
+            _ => Err(DevError::Other(format!("`{}` doesn't hold two words", path.display()))),
         }
     }
 
@@ -232,16 +233,17 @@ impl State {
 }
 
 /// The path with symbolic links resolved: processes are recognized by the paths on their command lines.
-fn resolved(path: PathBuf) -> Result<PathBuf, Failure> {
+fn resolved(path: PathBuf) -> Result<PathBuf, DevError> {
     match fs::canonicalize(&path) {
         Ok(path) => Ok(path),
-        Err(_) => std::path::absolute(&path).map_err(Failure::file("find", path)),
+        Err(_) => std::path::absolute(&path).map_err(DevError::file("find", path)),
     }
 }
 
-fn default_path() -> Result<PathBuf, Failure> {
+fn default_path() -> Result<PathBuf, DevError> {
     let folder = crate::user_state::folder();
-    let folder = folder.ok_or_else(|| Failure::Other("HOME is not set; choose a directory with --state".to_owned()))?;
+    let folder =
+        folder.ok_or_else(|| DevError::Other("HOME is not set; choose a directory with --state".to_owned()))?;
     Ok(folder.join("dev"))
 }
 

@@ -3,7 +3,7 @@ use std::{fmt::Write, path::Path};
 use serde::Serialize;
 
 use super::{
-    failure::Failure,
+    failure::DevError,
     record::{Kind, Member, Record, worker_of},
     settings::REGION,
     state::State,
@@ -36,12 +36,12 @@ struct Listener {
 }
 
 /// Shows every process; asks none of them.
-pub fn print(state: &State, json: bool) -> Result<(), Failure> {
+pub fn print(state: &State, json: bool) -> Result<(), DevError> {
     let record = state.started()?;
     let processes: Vec<Process> = record.members().iter().map(|member| process(state, &record, member)).collect();
     if json {
         let status = Status { state: state.path(), processes };
-        let text = serde_json::to_string_pretty(&status).map_err(|error| Failure::Other(error.to_string()))?;
+        let text = serde_json::to_string_pretty(&status).map_err(|error| DevError::Other(error.to_string()))?;
         return say(&(terminal::escape_json(text) + "\n"));
     }
     let mut text = String::new();
@@ -58,7 +58,7 @@ pub fn print(state: &State, json: bool) -> Result<(), Failure> {
 }
 
 /// Prints the environment variables that a shell or a test needs to use the grid.
-pub fn print_env(state: &State, user: &Files) -> Result<(), Failure> {
+pub fn print_env(state: &State, user: &Files) -> Result<(), DevError> {
     let record = state.started()?;
     let credentials = state.s3_credentials()?;
     // Sandboxed tasks don't see their submitter's files, so clients get a prefix on S3 to pass data through.
@@ -113,11 +113,11 @@ pub fn quoted(text: &str) -> String {
 }
 
 /// Writes to stdout; a reader that went away is no error.
-pub fn say(text: &str) -> Result<(), Failure> {
+pub fn say(text: &str) -> Result<(), DevError> {
     use std::io::{self, Write};
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(Failure::file("write", "stdout")(error)),
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(DevError::file("write", "stdout")(error)),
         _ => Ok(()),
     }
 }

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     context,
-    failure::Failure,
+    failure::DevError,
     process::ProcessId,
     record::{Kind, Record},
     state::State,
@@ -17,16 +17,16 @@ use super::{
 /// The time that coordinators and the S3 endpoint have to end by themselves.
 const GRACE: Duration = Duration::from_millis(500);
 /// A process that outlives SIGKILL by this long hangs in the kernel.
-const PATIENCE: Duration = Duration::from_millis(1500);
-const POLL: Duration = Duration::from_millis(5);
+const KILL_TIMEOUT: Duration = Duration::from_millis(1500);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// `dev down`: stops all processes, including the program in the foreground.
-pub async fn down(state: &State) -> Result<(), Failure> {
+pub async fn down(state: &State) -> Result<(), DevError> {
     let record = state.started()?;
     everything(state, &record).await?;
     if let Some(foreground) = record.foreground.filter(|id| id.pid != std::process::id() as i32) {
         foreground.signal(Signal::TERM);
-        let left = gone(vec![foreground], PATIENCE).await;
+        let left = gone(vec![foreground], KILL_TIMEOUT).await;
         refuse(&left)?;
     }
     if record.ephemeral {
@@ -36,9 +36,9 @@ pub async fn down(state: &State) -> Result<(), Failure> {
 }
 
 /// `dev reset`: stops the grid and deletes its state.
-pub async fn reset(state: &State) -> Result<(), Failure> {
+pub async fn reset(state: &State) -> Result<(), DevError> {
     down(state).await?;
-    let Some(_lock) = state.lock_if_there()? else { return Err(Failure::Busy(state.path().to_owned())) };
+    let Some(_lock) = state.lock_if_there()? else { return Err(DevError::Busy(state.path().to_owned())) };
     if state.is_default() {
         context::remove()?;
     }
@@ -46,7 +46,7 @@ pub async fn reset(state: &State) -> Result<(), Failure> {
 }
 
 /// Ends every process of the grid, tasks too, waits until they are gone, and writes down that it is stopped.
-pub async fn everything(state: &State, record: &Record) -> Result<(), Failure> {
+pub async fn everything(state: &State, record: &Record) -> Result<(), DevError> {
     let (workers, others): (Vec<_>, Vec<_>) =
         record.members().into_iter().partition(|member| member.kind == Kind::Worker);
     let others: Vec<ProcessId> = others.iter().filter_map(|member| record.alive(&member.name)).collect();
@@ -72,12 +72,12 @@ pub async fn everything(state: &State, record: &Record) -> Result<(), Failure> {
         gone(all, GRACE).await;
     }
     let (left_of_workers, _) =
-        tokio::join!(tree::kill_all(|| tree::of_workers(&workers), PATIENCE), gone(others.clone(), GRACE));
-    let left = tree::kill_all(|| tree::of_sessions(&others), PATIENCE).await;
+        tokio::join!(tree::kill_all(|| tree::of_workers(&workers), KILL_TIMEOUT), gone(others.clone(), GRACE));
+    let left = tree::kill_all(|| tree::of_sessions(&others), KILL_TIMEOUT).await;
     // Until now a fleet command could start a machine, and be killed before it had recorded the machine's process.
     let machine = |name: &String| tree::Worker { agent: tree::agent(&state.config(name)), disk: state.disk(name) };
     let machines: Vec<tree::Worker> = state.started()?.machines.iter().map(machine).collect();
-    let left_of_machines = tree::kill_all(|| tree::of_workers(&machines), PATIENCE).await;
+    let left_of_machines = tree::kill_all(|| tree::of_workers(&machines), KILL_TIMEOUT).await;
     refuse(&[left_of_workers, left, left_of_machines].concat())?;
     state.change_record(|record| record.stopped = true).map(drop)
 }
@@ -90,13 +90,13 @@ pub async fn gone(mut processes: Vec<ProcessId>, patience: Duration) -> Vec<Proc
         if processes.is_empty() || Instant::now() > until {
             return processes;
         }
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-fn refuse(left: &[ProcessId]) -> Result<(), Failure> {
+fn refuse(left: &[ProcessId]) -> Result<(), DevError> {
     match left {
         [] => Ok(()),
-        left => Err(Failure::Alive(left.iter().map(|id| id.pid.to_string()).collect::<Vec<_>>().join(", "))),
+        left => Err(DevError::Alive(left.iter().map(|id| id.pid.to_string()).collect::<Vec<_>>().join(", "))),
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::process::{self, ProcessId, Stat};
 
-const POLL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The keeper of the worker whose state directory this is.
 pub fn keeper(disk: &Path) -> Option<ProcessId> {
@@ -118,7 +118,7 @@ async fn signal_until(
                 signalled.push(process);
             }
         }
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -4,7 +4,7 @@ use std::fs;
 
 use proto::v1::{ListRolesRequest, RoleBinding, SetRoleRequest, UserRole};
 
-use super::{failure::Failure, state::State};
+use super::{failure::DevError, state::State};
 use crate::{
     grammar::role::Role,
     identity::{self, Files},
@@ -17,15 +17,15 @@ pub fn owner(state: &State) -> Files {
 }
 
 /// A user of this name, made when there is none, with this role and no other.
-pub async fn find(state: &State, name: &str, role: Role) -> Result<Files, Failure> {
+pub async fn find(state: &State, name: &str, role: Role) -> Result<Files, DevError> {
     let folder = state.ca().join("users");
     let known = Files { cert: folder.join(format!("{name}.pem")), key: folder.join(format!("{name}.key")) };
     let files = match identity::issue_user(&state.ca(), name, &folder) {
-        Err(identity::Problem::Exists(_)) => known,
+        Err(identity::AuthorityError::Exists(_)) => known,
         made => made?,
     };
     set_role(state, name, role.into()).await.map_err(|error| {
-        Failure::Other(format!(
+        DevError::Other(format!(
             "can't give `{name}` a role: {error}; start the grid with `millgrid dev`, and try again"
         ))
     })?;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::Malformed;
 
-/// Longest span that is well-formed: a hundred years.
-const MAX: Duration = Duration::from_secs(100 * 366 * 86_400);
+/// The longest duration that is accepted: a hundred years.
+const MAX_DURATION: Duration = Duration::from_secs(100 * 366 * 86_400);
 
 /// A span above zero.
 pub fn parse(text: &str) -> Result<Duration, Malformed> {
@@ -25,7 +25,7 @@ pub fn or_zero(text: &str) -> Result<Duration, Malformed> {
             _ => malformed("not a time"),
         })?
     };
-    if duration > MAX { Err(malformed("longer than a hundred years")) } else { Ok(duration) }
+    if duration > MAX_DURATION { Err(malformed("longer than a hundred years")) } else { Ok(duration) }
 }
 
 fn malformed(what: &str) -> Malformed {

@@ -14,7 +14,7 @@ const CAUSES: [(&str, Cause); 4] = [
     ("time_limit", Cause::TimeLimit),
 ];
 /// A retry is put off by one day at most.
-const LONGEST_BACKOFF: Duration = Duration::from_millis(proto::limits::BACKOFF_MS);
+const MAX_BACKOFF: Duration = Duration::from_millis(proto::limits::BACKOFF_MS);
 
 /// Ends that are tried again: the value of one `--retry-on`.
 #[derive(Debug, Clone, PartialEq)]
@@ -31,7 +31,7 @@ pub struct Backoff {
 
 /// The growth of the memory request after an attempt ran out of memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Growth {
+pub struct MemoryGrowth {
     /// The factor in thousandths: 1500 is half as much again.
     pub factor_milli: u32,
     /// The upper bound of the memory; 0: no bound.
@@ -98,19 +98,19 @@ pub fn backoff(text: &str) -> Result<Backoff, Malformed> {
     if min > max {
         return Err(Malformed::new("the shorter time must come first, e.g. `30s..10m`"));
     }
-    if max > LONGEST_BACKOFF {
+    if max > MAX_BACKOFF {
         return Err(Malformed::new("longer than one day"));
     }
     Ok(Backoff { min, max })
 }
 
 /// `1.5..32G`, or the factor alone.
-pub fn growth(text: &str) -> Result<Growth, Malformed> {
+pub fn growth(text: &str) -> Result<MemoryGrowth, Malformed> {
     // A single point is a decimal point; two points end the factor.
     let (factor, max) = text.split_once("..").map_or((text, None), |(factor, max)| (factor, Some(max)));
     let factor_milli = resources::factor_milli(factor)?;
     let max_mib = max.map_or(Ok(0), resources::mib)?;
-    Ok(Growth { factor_milli, max_mib })
+    Ok(MemoryGrowth { factor_milli, max_mib })
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use super::{Malformed, array, duration, selector::JobRef};
 
 /// An input that is staged into a task's directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Staged {
+pub enum StagedInput {
     /// An input that the worker fetches.
     Fetched(v1::Input),
     /// A local file that is uploaded with the job.
@@ -28,7 +28,7 @@ pub enum Staged {
 }
 
 /// The value of `--in`: split at the last `:` behind the scheme; without a destination, the base name.
-pub fn input(text: &str) -> Result<Staged, Malformed> {
+pub fn input(text: &str) -> Result<StagedInput, Malformed> {
     let scheme = scheme(text);
     if scheme.is_empty() && text.contains("://") {
         return Err(not_a_source());
@@ -43,7 +43,7 @@ pub fn input(text: &str) -> Result<Staged, Malformed> {
 }
 
 /// An input from `source` that is staged at `path`; if that is empty, at the source's base name.
-pub fn staged(source: &str, path: &str) -> Result<Staged, Malformed> {
+pub fn staged(source: &str, path: &str) -> Result<StagedInput, Malformed> {
     let scheme = scheme(source);
     // A leading placeholder may expand to any scheme. It can't name a local file, which is the same for all tasks.
     let first = proto::template::placeholders(source).into_iter().next();
@@ -66,8 +66,8 @@ pub fn staged(source: &str, path: &str) -> Result<Staged, Malformed> {
     check_path(path, "the destination")?;
     let path = path.to_owned();
     Ok(match scheme {
-        "" if !begins_with_placeholder => Staged::Local { file: PathBuf::from(source), path },
-        _ => Staged::Fetched(v1::Input { source: source.to_owned(), path }),
+        "" if !begins_with_placeholder => StagedInput::Local { file: PathBuf::from(source), path },
+        _ => StagedInput::Fetched(v1::Input { source: source.to_owned(), path }),
     })
 }
 
@@ -162,9 +162,9 @@ mod tests {
 
     fn check_input(text: &str, expected: Option<(&str, &str)>) {
         let parsed = input(text).ok().map(|staged| match staged {
-            Staged::Fetched(input) => (input.source, input.path),
-            Staged::Local { file, path } => (file.display().to_string(), path),
-            Staged::Former { job, path } => (job.to_string(), path),
+            StagedInput::Fetched(input) => (input.source, input.path),
+            StagedInput::Local { file, path } => (file.display().to_string(), path),
+            StagedInput::Former { job, path } => (job.to_string(), path),
         });
         assert_eq!(parsed, expected.map(|(source, path)| (source.to_owned(), path.to_owned())), "{text:?}");
     }

@@ -8,7 +8,7 @@ use self::range::Range;
 use super::Malformed;
 
 /// The names of the built-in placeholders, which a sweep can't use.
-const TAKEN: [&str; 4] = ["index", "job", "attempt", proto::task_id::PLACEHOLDER];
+const RESERVED_NAMES: [&str; 4] = ["index", "job", "attempt", proto::task_id::PLACEHOLDER];
 
 /// A parameter of a sweep, and its values.
 #[derive(Debug, Clone, PartialEq)]
@@ -61,7 +61,7 @@ pub fn check_name(name: &str) -> Result<(), Malformed> {
         let rule = "a name can contain letters, digits, `_` and `.`, and must begin with a letter";
         return Err(Malformed::new(format!("`{name}` is not a valid placeholder name; {rule}")));
     }
-    if TAKEN.contains(&name) {
+    if RESERVED_NAMES.contains(&name) {
         return Err(Malformed::new(format!("`{{{name}}}` is a built-in placeholder; choose another name")));
     }
     Ok(())

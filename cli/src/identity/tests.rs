@@ -35,10 +35,10 @@ fn nothing_is_overwritten() {
     let dir = tempfile::tempdir().unwrap();
     init_ca(dir.path()).unwrap();
     let before = fs::read(dir.path().join("ca.key")).unwrap();
-    assert!(matches!(init_ca(dir.path()), Err(Problem::Exists(_))));
+    assert!(matches!(init_ca(dir.path()), Err(AuthorityError::Exists(_))));
     let issue = || issue_cert(dir.path(), Role::Client, "ann", &[], dir.path());
     issue().unwrap();
-    assert!(matches!(issue(), Err(Problem::Exists(path)) if path.ends_with("ann.pem")));
+    assert!(matches!(issue(), Err(AuthorityError::Exists(path)) if path.ends_with("ann.pem")));
     assert_eq!(fs::read(dir.path().join("ca.key")).unwrap(), before);
 }
 
@@ -48,13 +48,13 @@ fn what_can_not_be_used_is_named() {
     let issue = |name: &str, host: &str| {
         issue_cert(dir.path(), Role::Coordinator, name, &[host.to_owned()], dir.path()).unwrap_err()
     };
-    assert!(matches!(issue("c1", "a.example"), Problem::NoAuthority(_)));
+    assert!(matches!(issue("c1", "a.example"), AuthorityError::NoAuthority(_)));
     for name in ["", "..", "../c1", "a b", "-x", "é", "ca", &"x".repeat(65)] {
-        assert!(matches!(issue(name, "localhost"), Problem::Name(_)), "{name}");
+        assert!(matches!(issue(name, "localhost"), AuthorityError::Name(_)), "{name}");
     }
     for host in ["", "a b", "a..b", "-a", "host:80", "https://a"] {
-        assert!(matches!(issue("c1", host), Problem::Host(_)), "{host}");
+        assert!(matches!(issue("c1", host), AuthorityError::Host(_)), "{host}");
     }
-    assert!(matches!("admin".parse::<Role>(), Err(Problem::Role(role)) if role == "admin"));
+    assert!(matches!("admin".parse::<Role>(), Err(AuthorityError::Role(role)) if role == "admin"));
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 }

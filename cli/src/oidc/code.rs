@@ -24,26 +24,26 @@ use tokio::{
     task::JoinSet,
 };
 
-use super::{Browser, Login, Problem, id_token_of};
+use super::{Browser, Login, OAuthError, id_token_of};
 use crate::failure::Failure;
 
 /// The time that the user has to sign in.
-const PATIENCE: Duration = Duration::from_secs(300);
+const SIGN_IN_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Connections served at once; further ones wait. Browsers open some speculatively.
-const MOST_CONNECTIONS: usize = 16;
+const MAX_CONNECTIONS: usize = 16;
 
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The values that the provider's redirect is checked against.
 #[derive(Debug)]
-pub struct Expected {
+pub struct ExpectedRedirect {
     pub state: String,
     pub issuer: String,
 }
 
 /// A code to be exchanged, or why there is none.
-type Answer = Result<String, Problem>;
+type Answer = Result<String, OAuthError>;
 
 /// Shows the address, and waits until somebody has signed in there.
 pub async fn token(login: &Login<'_>, browser: &Browser) -> Result<String, Failure> {
@@ -54,7 +54,7 @@ pub async fn token(login: &Login<'_>, browser: &Browser) -> Result<String, Failu
     let ((challenge, verifier), nonce) = (PkceCodeChallenge::new_random_sha256(), Nonce::new(login.nonce.to_owned()));
     let request = client.authorize_url(CoreAuthenticationFlow::AuthorizationCode, CsrfToken::new_random, || nonce);
     let (url, state, _) = request.add_scopes(login.scopes.clone()).set_pkce_challenge(challenge).url();
-    let expected = Arc::new(Expected { state: state.secret().clone(), issuer: login.provider.issuer.clone() });
+    let expected = Arc::new(ExpectedRedirect { state: state.secret().clone(), issuer: login.provider.issuer.clone() });
     match browser {
         Browser::Here(program) => {
             (login.tell)(&format!("Sign in with your browser. If it doesn't open, go to {url}"));
@@ -75,7 +75,7 @@ pub async fn token(login: &Login<'_>, browser: &Browser) -> Result<String, Failu
         }
     };
     let late = |_| Failure::timed_out("the login was not completed within 5 minutes").hint("run the command again");
-    let code = tokio::time::timeout(PATIENCE, answer).await.map_err(late)???;
+    let code = tokio::time::timeout(SIGN_IN_TIMEOUT, answer).await.map_err(late)???;
     let http = |request: HttpRequest| login.service.call(request);
     let request = client.exchange_code(AuthorizationCode::new(code)).set_pkce_verifier(verifier);
     id_token_of(&request.request_async(&http).await?)
@@ -101,7 +101,7 @@ fn unheard(error: io::Error) -> Failure {
         .hint("log in with a token instead: `millgrid login --token-file FILE`")
 }
 
-impl Expected {
+impl ExpectedRedirect {
     /// Parses the query of a redirect; `None` unless it answers our request, since any page can redirect here.
     pub fn read(&self, query: &str) -> Option<Answer> {
         // A pasted address may end in a fragment, which would become part of the last field.
@@ -116,17 +116,17 @@ impl Expected {
         }
         let error_description = field("error_description").unwrap_or_default();
         match field("error") {
-            Some(error) => Some(Err(Problem { error, error_description })),
+            Some(error) => Some(Err(OAuthError { error, error_description })),
             None => field("code").map(Ok),
         }
     }
 }
 
-async fn listen(listener: TcpListener, expected: Arc<Expected>) -> io::Result<Answer> {
+async fn listen(listener: TcpListener, expected: Arc<ExpectedRedirect>) -> io::Result<Answer> {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
-            accepted = listener.accept(), if connections.len() < MOST_CONNECTIONS => {
+            accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => {
                 connections.spawn(serve(accepted?.0, Arc::clone(&expected)));
             }
             ended = connections.join_next(), if !connections.is_empty() => {
@@ -139,7 +139,7 @@ async fn listen(listener: TcpListener, expected: Arc<Expected>) -> io::Result<An
 }
 
 /// Returns once the page has been sent: the process may end right after.
-async fn serve(stream: TcpStream, expected: Arc<Expected>) -> Option<Answer> {
+async fn serve(stream: TcpStream, expected: Arc<ExpectedRedirect>) -> Option<Answer> {
     let heard = OnceLock::new();
     let service = service_fn(|request: Request<Incoming>| {
         let asked = request.method() == Method::GET && request.uri().path() == "/callback";
@@ -164,7 +164,7 @@ async fn serve(stream: TcpStream, expected: Arc<Expected>) -> Option<Answer> {
     heard.into_inner()
 }
 
-async fn pasted(expected: &Expected, login: &Login<'_>) -> Answer {
+async fn pasted(expected: &ExpectedRedirect, login: &Login<'_>) -> Answer {
     let (sender, mut lines) = mpsc::channel(1);
     // If the answer arrives by the redirect, this thread stays blocked until the process ends.
     thread::spawn(move || {

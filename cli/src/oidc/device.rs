@@ -9,7 +9,7 @@ use super::{Login, id_token_of};
 use crate::failure::Failure;
 
 /// The longest wait for a sign-in, even if the code is valid for longer.
-const PATIENCE: Duration = Duration::from_secs(900);
+const SIGN_IN_TIMEOUT: Duration = Duration::from_secs(900);
 /// The shortest polling interval, whatever the provider names.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -29,7 +29,7 @@ pub async fn token(login: &Login<'_>, endpoint: &DeviceAuthorizationUrl) -> Resu
     if let Some(url) = code.verification_uri_complete() {
         (login.tell)(&format!("Or open this link, which includes the code: {}", url.secret()));
     }
-    let pause = |interval: Duration| sleep(interval.clamp(MIN_INTERVAL, PATIENCE));
-    let patience = Some(code.expires_in().min(PATIENCE));
+    let pause = |interval: Duration| sleep(interval.clamp(MIN_INTERVAL, SIGN_IN_TIMEOUT));
+    let patience = Some(code.expires_in().min(SIGN_IN_TIMEOUT));
     id_token_of(&client.exchange_device_access_token(&code).request_async(&http, pause, patience).await?).map(Some)
 }

@@ -29,8 +29,8 @@ fn the_browser_is_that_of_the_machine_somebody_sits_at() {
 
 #[test]
 fn only_the_answer_to_our_question_is_heard() {
-    let expected = code::Expected { state: "s1".to_owned(), issuer: "https://a.org".to_owned() };
-    let problem = |error: &str, more: &str| Problem { error: error.to_owned(), error_description: more.to_owned() };
+    let expected = code::ExpectedRedirect { state: "s1".to_owned(), issuer: "https://a.org".to_owned() };
+    let problem = |error: &str, more: &str| OAuthError { error: error.to_owned(), error_description: more.to_owned() };
     let table = [
         ("code=c%2B1&state=s1", Some(Ok("c+1".to_owned()))),
         ("state=s1&code=c&iss=https%3A%2F%2Fa.org", Some(Ok("c".to_owned()))),
@@ -58,13 +58,13 @@ async fn people_sign_in_at_a_certified_provider() {
         client_id: client_id.to_owned(),
         ..IdentityProvider::default()
     };
-    let quiet: Tell<'_> = &|_| ();
+    let quiet: Prompt<'_> = &|_| ();
     let browser = Browser::Here(BROWSER.into());
     let token = sign_in(&of("millgrid"), "5f2d", browser.clone(), quiet).await.unwrap();
     assert!(has_nonce(&token, "5f2d") && !has_nonce(&token, "5f2e"));
 
     // The simulated user opens the printed address on another device.
-    let telephone: Tell<'_> = &|line| {
+    let telephone: Prompt<'_> = &|line| {
         if let Some((_, url)) = line.split_once(": http").filter(|_| line.contains('?')) {
             let url = format!("http{url}");
             thread::spawn(|| Command::new(BROWSER).arg(url).output().unwrap());
@@ -89,7 +89,7 @@ async fn people_sign_in_at_a_certified_provider() {
     assert!(refused.to_string().contains(&format!("{}, {}", ports[0], ports[1])), "{refused}");
     let [_taken, freed] = listeners;
     drop(freed);
-    let shown: Tell<'_> = &|line| assert!(line.contains(&format!("127.0.0.1%3A{}%2Fcallback", ports[1])), "{line}");
+    let shown: Prompt<'_> = &|line| assert!(line.contains(&format!("127.0.0.1%3A{}%2Fcallback", ports[1])), "{line}");
     sign_in(&fixed, "5f2d", browser.clone(), shown).await.unwrap();
 
     let other = IdentityProvider { issuer: format!("{}/", provider.issuer), ..of("millgrid") };

@@ -13,7 +13,7 @@ use crate::failure::Failure;
 /// The delimiters that are recognized, the most likely first.
 const DELIMITERS: [u8; 4] = *b",\t;|";
 /// The records in which the header is looked for.
-const RECORDS: usize = 500;
+const HEADER_SEARCH_RECORDS: usize = 500;
 
 /// The place and the form of a table.
 #[derive(Debug, Clone, Copy)]
@@ -75,7 +75,7 @@ fn lines(origin: &Origin, head: &[u8], delimiter: u8) -> Vec<Line> {
         let mut record = StringRecord::new();
         records.next(&mut record).ok().flatten().map(|line| (line, record))
     };
-    std::iter::from_fn(next).filter(|(_, record)| filled(record) > 0).take(RECORDS).collect()
+    std::iter::from_fn(next).filter(|(_, record)| filled(record) > 0).take(HEADER_SEARCH_RECORDS).collect()
 }
 
 /// The sections that may be the table, if the file begins with a section, as Illumina's sample sheets do.

@@ -48,7 +48,7 @@ impl Origin {
 /// The rows of a file.
 pub struct Records {
     origin: Origin,
-    reader: csv::Reader<Fields>,
+    reader: csv::Reader<FieldTrimmer>,
     delimiter: u8,
     /// The lines of the file in front of the content.
     lines_before: u64,
@@ -61,7 +61,14 @@ impl Records {
         let row_bytes = Rc::new(Cell::new(0));
         let content = Box::new(content.chain(END.as_bytes()));
         let (ready, blanks) = (VecDeque::new(), Vec::new());
-        let fields = Fields { content, delimiter, at: At::Start, ready, blanks, row_bytes: Rc::clone(&row_bytes) };
+        let fields = FieldTrimmer {
+            content,
+            delimiter,
+            at: FieldPosition::Start,
+            ready,
+            blanks,
+            row_bytes: Rc::clone(&row_bytes),
+        };
         let mut builder = ReaderBuilder::new();
         builder.has_headers(false).flexible(true).delimiter(delimiter).buffer_capacity(READ_AHEAD_BYTES);
         Self { origin, reader: builder.from_reader(fields), delimiter, lines_before, row_bytes }
@@ -128,7 +135,7 @@ pub fn newlines(record: &StringRecord) -> u64 {
 
 /// A position within a field.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum At {
+enum FieldPosition {
     Start,
     Bare,
     Quoted,
@@ -138,39 +145,39 @@ enum At {
 
 /// Drops the blanks around fields, which the `csv` crate would keep or trim within quotes too. It also limits the size of
 /// a row: an unclosed quote would otherwise swallow the rest of the file.
-struct Fields {
+struct FieldTrimmer {
     content: Box<dyn Read>,
     delimiter: u8,
-    at: At,
+    at: FieldPosition,
     ready: VecDeque<u8>,
     /// Blanks that are kept only if their field goes on.
     blanks: Vec<u8>,
     row_bytes: Rc<Cell<u64>>,
 }
 
-impl Fields {
+impl FieldTrimmer {
     fn push(&mut self, byte: u8) {
         self.at = match (self.at, byte) {
-            (At::Quoted, b'"') => At::Quote,
-            (At::Quoted, _) | (At::Start | At::Quote, b'"') => At::Quoted,
+            (FieldPosition::Quoted, b'"') => FieldPosition::Quote,
+            (FieldPosition::Quoted, _) | (FieldPosition::Start | FieldPosition::Quote, b'"') => FieldPosition::Quoted,
             _ if byte == self.delimiter || byte == b'\n' => {
                 self.blanks.clear();
-                At::Start
+                FieldPosition::Start
             }
-            (At::Start, b' ' | b'\t' | b'\r') => return,
+            (FieldPosition::Start, b' ' | b'\t' | b'\r') => return,
             (_, b' ' | b'\t' | b'\r') => {
                 self.blanks.push(byte);
-                self.at = At::Bare;
+                self.at = FieldPosition::Bare;
                 return;
             }
-            _ => At::Bare,
+            _ => FieldPosition::Bare,
         };
         self.ready.extend(self.blanks.drain(..));
         self.ready.push_back(byte);
     }
 }
 
-impl Read for Fields {
+impl Read for FieldTrimmer {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.ready.is_empty() {
             if self.row_bytes.get() > ROW_BYTES {

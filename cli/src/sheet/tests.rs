@@ -1,7 +1,7 @@
 use super::*;
 
 /// The columns and rows of a table, joined by `|` and ` / `, and its notes.
-fn read(content: impl AsRef<[u8]>, form: Form, wanted: &[&str]) -> Result<(String, Vec<String>), String> {
+fn read(content: impl AsRef<[u8]>, form: FormatOptions, wanted: &[&str]) -> Result<(String, Vec<String>), String> {
     let origin = Origin { option: "each-csv", name: "f".to_owned() };
     let content = Box::new(Cursor::new(content.as_ref().to_vec()));
     let mut sheet = Sheet::open(origin, content, form, wanted).map_err(|failure| failure.to_string())?;
@@ -38,22 +38,22 @@ fn every_form_of_a_table_gives_the_same_rows() {
         format!("{table}sample,reads,lane\n"),
     ] {
         for wanted in [&[][..], &["sample"], &["reads", "lane"]] {
-            assert_eq!(read(&content, Form::default(), wanted).unwrap().0, CLEAN, "{content:?} {wanted:?}");
+            assert_eq!(read(&content, FormatOptions::default(), wanted).unwrap().0, CLEAN, "{content:?} {wanted:?}");
         }
     }
 }
 
 #[test]
 fn a_workbook_gives_the_sheet_with_the_wanted_columns() {
-    let (rows, notes) = read(include_bytes!("samples.xlsx"), Form::default(), &["sample"]).unwrap();
+    let (rows, notes) = read(include_bytes!("samples.xlsx"), FormatOptions::default(), &["sample"]).unwrap();
     assert_eq!(rows, "sample|dose|day|ok / A1|0.3|2024-03-01|TRUE / 007|12|2024-03-02 08:30:00|FALSE");
     assert_eq!(notes[0], "`f` has 2 sheets; only `Samples` is read");
-    assert!(read(b"PK\x03\x04broken", Form::default(), &[]).unwrap_err().contains("not a workbook"));
+    assert!(read(b"PK\x03\x04broken", FormatOptions::default(), &[]).unwrap_err().contains("not a workbook"));
 }
 
 #[test]
 fn the_wanted_columns_find_the_header() {
-    let rows = |content: &str, wanted| read(content, Form::default(), wanted).unwrap().0;
+    let rows = |content: &str, wanted| read(content, FormatOptions::default(), wanted).unwrap().0;
     assert_eq!(rows("Samples of May\nsample\nA;1\n", &["sample"]), "sample / A;1");
     assert_eq!(rows("# map\n#SampleID\tBarcode\nA1\tAGT\n", &["SampleID", "barcode"]), "SampleID|barcode / A1|AGT");
     assert_eq!(rows("in,,out\na,b,c\n1,2,3\n", &["a", "c"]), "a|b|c / 1|2|3");
@@ -68,23 +68,23 @@ fn what_is_ambiguous_is_refused_until_the_user_decides() {
         (
             sections,
             "f:5: both [BCL_Data] and [Cloud_Data]",
-            Form { header_row: Some(3), delimiter: None },
+            FormatOptions { header_row: Some(3), delimiter: None },
             "id|lane / A|1",
         ),
         (
             "id;dose\nA;0,5\n",
             "f:2: `0,5` looks like a number",
-            Form { header_row: None, delimiter: Some(b';') },
+            FormatOptions { header_row: None, delimiter: Some(b';') },
             "id|dose / A|0,5",
         ),
         (
             "May\n2023,2024\n1,2\n",
             "f:2: 2 fields, but the header has 1",
-            Form { header_row: Some(2), delimiter: None },
+            FormatOptions { header_row: Some(2), delimiter: None },
             "2023|2024 / 1|2",
         ),
     ] {
-        let refused = read(content, Form::default(), &[]).unwrap_err();
+        let refused = read(content, FormatOptions::default(), &[]).unwrap_err();
         assert!(refused.contains(message), "{refused}");
         assert_eq!(read(content, form, &[]).unwrap().0, expected);
     }
@@ -92,7 +92,7 @@ fn what_is_ambiguous_is_refused_until_the_user_decides() {
 
 #[test]
 fn a_header_needs_a_name() {
-    let form = Form { header_row: Some(1), delimiter: Some(b',') };
+    let form = FormatOptions { header_row: Some(1), delimiter: Some(b',') };
     assert!(read(",\n", form, &[]).unwrap_err().contains("f:1: no column has a name"));
 }
 
@@ -106,8 +106,8 @@ fn a_guess_and_a_doubtful_row_get_a_note() {
         ("a,b\n,kg\nx,2\n", "f:2: this looks like a row of units"),
         ("a,b\nx\u{a0},2\n", "f:2: a value has a no-break"),
     ] {
-        let (_, notes) = read(content, Form::default(), &[]).unwrap();
+        let (_, notes) = read(content, FormatOptions::default(), &[]).unwrap();
         assert!(notes.len() == 1 && notes[0].starts_with(note), "{notes:?}");
     }
-    assert_eq!(read("# why\na,b\n1,2\n", Form::default(), &[]).unwrap().1, [""; 0]);
+    assert_eq!(read("# why\na,b\n1,2\n", FormatOptions::default(), &[]).unwrap().1, [""; 0]);
 }

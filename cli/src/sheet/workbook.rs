@@ -13,7 +13,7 @@ use crate::failure::Failure;
 /// Bytes of a workbook's file.
 const FILE_BYTES: usize = 64 << 20;
 /// Cells of the rectangle that a sheet's values span.
-const CELLS: u64 = 20_000_000;
+const MAX_CELLS: u64 = 20_000_000;
 
 /// The cells that aren't empty, by row and column.
 type Cells = BTreeMap<(u32, u32), String>;
@@ -56,7 +56,7 @@ fn cells(workbook: &mut Workbook<'_>, name: &str) -> Result<Cells, String> {
         let mut reader = workbook.worksheet_cells_reader(name).map_err(|error| error.to_string())?;
         while let Some(cell) = reader.next_cell().map_err(|error| error.to_string())? {
             cells.extend(text(&cell.get_value().clone().into()).map(|text| (cell.get_position(), text)));
-            if cells.len() as u64 > CELLS {
+            if cells.len() as u64 > MAX_CELLS {
                 return Err(too_many_cells());
             }
         }
@@ -71,7 +71,7 @@ fn cells(workbook: &mut Workbook<'_>, name: &str) -> Result<Cells, String> {
 }
 
 fn too_many_cells() -> String {
-    format!("it spans more than {CELLS} cells")
+    format!("it spans more than {MAX_CELLS} cells")
 }
 
 /// A cell's value, regardless of its display format; `None` if it is empty.
@@ -99,7 +99,7 @@ fn csv(cells: &Cells) -> Result<Vec<u8>, String> {
     let rows = cells.last_key_value().map_or(0, |((row, _), _)| u64::from(*row) + 1);
     let left = cells.keys().map(|(_, column)| *column).min().unwrap_or_default();
     let right = cells.keys().map(|(_, column)| *column).max().unwrap_or_default();
-    if rows * (u64::from(right - left) + 1) > CELLS {
+    if rows * (u64::from(right - left) + 1) > MAX_CELLS {
         return Err(too_many_cells());
     }
     let mut writer = csv::Writer::from_writer(Vec::new());

@@ -3,7 +3,7 @@
 use jiff::{Span, Timestamp, ToSpan, ZonedDateTime, civil};
 
 use super::{
-    columns::{self, Column, Manner},
+    columns::{self, Column, ColumnStyle},
     layout::{self, Cell},
     listing::{self, Filter, Line},
     state::{self, States},
@@ -96,7 +96,7 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
         write(&cells, &join, |(_, column)| match column {
             // Slurm reports used memory on the lines of steps only.
             Column::MemoryUsed => String::new(),
-            _ => columns::value(line, column, Manner::Accounting),
+            _ => columns::value(line, column, ColumnStyle::Accounting),
         })?;
         if !whole && !without_script && line.state() != state::PENDING {
             write(&cells, &join, |(_, column)| step(line, column))?;
@@ -114,7 +114,7 @@ fn step(line: &Line, column: Column) -> String {
         }
         // The script runs on the first node alone.
         Column::NodeCount | Column::Processes => "1".to_owned(),
-        Column::Cpus => columns::value(line, Column::CpusPerNode, Manner::Accounting),
+        Column::Cpus => columns::value(line, Column::CpusPerNode, ColumnStyle::Accounting),
         Column::Nodes if line.job.nodes > 1 => line.tasks().first().map(|task| task.worker.clone()).unwrap_or_default(),
         Column::Name => "batch".to_owned(),
         Column::Partition
@@ -124,7 +124,7 @@ fn step(line: &Line, column: Column) -> String {
         | Column::Memory
         | Column::TresRequested
         | Column::Features => String::new(),
-        _ => columns::value(line, column, Manner::Accounting),
+        _ => columns::value(line, column, ColumnStyle::Accounting),
     }
 }
 

@@ -4,7 +4,7 @@ mod asked;
 mod script;
 
 pub use self::{
-    asked::{Asked, Streams},
+    asked::{BatchRequest, Streams},
     script::Script,
 };
 
@@ -22,7 +22,7 @@ use crate::{
     grammar::array,
     output,
     submission::{
-        build::{self, Built, Words},
+        build::{self, Positionals, PreparedJob},
         sbatch::{self, Header, SYNTAX},
         send,
     },
@@ -52,7 +52,9 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
             format!("Batch job submission failed: Invalid job array specification: {problem}"),
         ));
     }
-    let Ok(asked) = Asked::new(&mut given, &script.name, Streams::Files).map_err(report) else { return Ok(BAD_OPTION) };
+    let Ok(asked) = BatchRequest::new(&mut given, &script.name, Streams::Files).map_err(report) else {
+        return Ok(BAD_OPTION);
+    };
     if let Some(remark) = given.remark().filter(|_| !quiet) {
         tell!("sbatch: {remark}");
     }
@@ -90,8 +92,8 @@ fn exit_code(job: &Job) -> u8 {
 }
 
 /// Builds the job, with the files that are uploaded with it.
-pub async fn build(asked: Asked, script: Script, context: &Context) -> Result<Built, Failure> {
-    let words = Words { script: Vec::new(), command: vec![wrapper::SCRIPT.to_owned()] };
+pub async fn build(asked: BatchRequest, script: Script, context: &Context) -> Result<PreparedJob, Failure> {
+    let words = Positionals { script: Vec::new(), command: vec![wrapper::SCRIPT.to_owned()] };
     let mut options = asked.options;
     if options.array.as_ref().is_some_and(|array| array.ranges.iter().map(IndexRange::count).sum::<u64>() == 1) {
         options.label.push((listing::ARRAY_LABEL.to_owned(), "1".to_owned()));
@@ -118,7 +120,7 @@ pub async fn build(asked: Asked, script: Script, context: &Context) -> Result<Bu
 }
 
 /// `--test-only`: prints the job's estimated start.
-async fn test(built: Built, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {
+async fn test(built: PreparedJob, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {
     let plan = send::plan(&mut [built], &[], grid, context).await?.pop().unwrap_or_default();
     if !plan.infeasible.is_empty() {
         return Err(Failure::infeasible(format!("allocation failure: {}", plan.infeasible)));

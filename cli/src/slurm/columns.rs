@@ -172,7 +172,7 @@ pub const ACCOUNTING: [(&str, usize, Column); 49] = [
 
 /// The formatting style: that of `squeue` or of `sacct`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Manner {
+pub enum ColumnStyle {
     /// `0:05`, `N/A`.
     Queue,
     /// `00:00:05`, `Unknown`.
@@ -180,7 +180,7 @@ pub enum Manner {
 }
 
 /// The text of a line's cell in a column.
-pub fn value(line: &Line, column: Column, manner: Manner) -> String {
+pub fn value(line: &Line, column: Column, manner: ColumnStyle) -> String {
     let job = &*line.job;
     let spec = job.spec.as_ref();
     let state = line.state();
@@ -196,7 +196,8 @@ pub fn value(line: &Line, column: Column, manner: Manner) -> String {
     let limit =
         spec.and_then(|spec| spec.time_limit.as_ref()).map(|limit| Duration::from_secs(limit.seconds.max(0) as u64));
     let reserved_seconds = || elapsed(line).as_secs().saturating_mul(cpus(resources) * width);
-    let or_null = |text: String| if text.is_empty() && manner == Manner::Queue { "(null)".to_owned() } else { text };
+    let or_null =
+        |text: String| if text.is_empty() && manner == ColumnStyle::Queue { "(null)".to_owned() } else { text };
     match column {
         Column::Account => or_null(label("account").unwrap_or_default()),
         Column::ArrayJob => job.id.to_string(),
@@ -241,8 +242,8 @@ pub fn value(line: &Line, column: Column, manner: Manner) -> String {
         }
         Column::Name => job.name.clone(),
         Column::Nodes => nodes().unwrap_or_else(|| match manner {
-            Manner::Queue => String::new(),
-            Manner::Accounting => "None assigned".to_owned(),
+            ColumnStyle::Queue => String::new(),
+            ColumnStyle::Accounting => "None assigned".to_owned(),
         }),
         Column::NodeCount => width.to_string(),
         Column::Processes => (width * u64::from(spec.map_or(1, |spec| spec.procs.max(1)))).to_string(),
@@ -254,7 +255,9 @@ pub fn value(line: &Line, column: Column, manner: Manner) -> String {
         Column::Priority => job.priority.to_string(),
         Column::Reason => reason.to_owned(),
         // `squeue` shows the expected start of a pending job.
-        Column::Start if manner == Manner::Queue && job.not_before.is_some() => time(moment(job.not_before), manner),
+        Column::Start if manner == ColumnStyle::Queue && job.not_before.is_some() => {
+            time(moment(job.not_before), manner)
+        }
         Column::Start => time(times(line).0, manner),
         Column::State => state.word.to_owned(),
         Column::StateCode => state.code.to_owned(),
@@ -324,20 +327,20 @@ fn exit_code(line: &Line) -> String {
 }
 
 /// Local time without an offset.
-pub fn time(moment: Moment, manner: Manner) -> String {
-    let unknown = if manner == Manner::Queue { "N/A" } else { "Unknown" };
+pub fn time(moment: Moment, manner: ColumnStyle) -> String {
+    let unknown = if manner == ColumnStyle::Queue { "N/A" } else { "Unknown" };
     let text =
         moment.map(|moment| moment.to_zoned_datetime(TimeZone::system()).strftime("%Y-%m-%dT%H:%M:%S").to_string());
     text.unwrap_or_else(|| unknown.to_owned())
 }
 
 /// `[D-][HH:]M:SS`, or `[D-]HH:MM:SS`.
-pub fn span(span: Duration, manner: Manner) -> String {
+pub fn span(span: Duration, manner: ColumnStyle) -> String {
     let seconds = span.as_secs();
     let (days, hours, minutes, seconds) = (seconds / 86_400, seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
     match (days, hours) {
-        (0, 0) if manner == Manner::Queue => format!("{minutes}:{seconds:02}"),
-        (0, _) if manner == Manner::Queue => format!("{hours}:{minutes:02}:{seconds:02}"),
+        (0, 0) if manner == ColumnStyle::Queue => format!("{minutes}:{seconds:02}"),
+        (0, _) if manner == ColumnStyle::Queue => format!("{hours}:{minutes:02}:{seconds:02}"),
         (0, _) => format!("{hours:02}:{minutes:02}:{seconds:02}"),
         _ => format!("{days}-{hours:02}:{minutes:02}:{seconds:02}"),
     }

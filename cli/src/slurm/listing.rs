@@ -23,20 +23,20 @@ use crate::{
         slurm,
     },
     submission::build::proto_time,
-    targets::{ENDED, UNENDED},
+    targets::{ACTIVE_STATES, FINAL_STATES},
     view::times::moment,
 };
 
 /// Jobs that are fetched concurrently.
-const PARALLEL: usize = 16;
+const PARALLEL_CALLS: usize = 16;
 /// The most lines in one listing; a larger array must be listed in parts.
 const MAX_LINES: usize = 1_000_000;
 /// Pages of an array's waiting elements that are read to say which they are; what lies behind is `...`, as in Slurm.
 const PENDING_PAGES: usize = 20;
 /// The most waiting jobs whose reason is fetched; the others show `Priority`.
-const EXPLAINED: usize = 20;
+const EXPLAINED_JOBS: usize = 20;
 /// Ended jobs are searched among those submitted up to this long before the requested time.
-const LONGEST: Duration = Duration::from_secs(2 * 86_400);
+const MAX_LOOKBACK: Duration = Duration::from_secs(2 * 86_400);
 /// The label of an array with one element, which nothing else tells from a plain job.
 pub const ARRAY_LABEL: &str = "slurm_array";
 
@@ -159,7 +159,7 @@ pub async fn lines(grid: &client::Grid, filter: &Filter) -> Result<Vec<Line>, Fa
         Ok::<_, Failure>((Arc::new(job), parts))
     });
     let mut lines: Vec<Line> = Vec::new();
-    let mut found = pin!(stream::iter(parts).buffered(PARALLEL));
+    let mut found = pin!(stream::iter(parts).buffered(PARALLEL_CALLS));
     while let Some((job, parts)) = found.try_next().await? {
         let user = user(&job);
         let line = |part| Line { job: job.clone(), part, user: user.clone(), reason: "None" };
@@ -179,9 +179,9 @@ async fn caller(grid: &client::Grid) -> Option<String> {
     grid.identities().caller(GetCallerRequest {}).await.ok().map(|caller| caller.name)
 }
 
-type Chosen = Vec<(Job, Vec<proto::v1::IndexRange>)>;
+type SelectedJobs = Vec<(Job, Vec<proto::v1::IndexRange>)>;
 
-async fn jobs(grid: &client::Grid, filter: &Filter, mine: bool) -> Result<Chosen, Failure> {
+async fn jobs(grid: &client::Grid, filter: &Filter, mine: bool) -> Result<SelectedJobs, Failure> {
     if !filter.selectors.is_empty() {
         let mut named: BTreeMap<u64, Vec<_>> = BTreeMap::new();
         for selector in &filter.selectors {
@@ -202,16 +202,16 @@ async fn jobs(grid: &client::Grid, filter: &Filter, mine: bool) -> Result<Chosen
                 Err(failure) => Err(failure),
             }
         });
-        let found: Vec<Option<_>> = stream::iter(found).buffered(PARALLEL).try_collect().await?;
+        let found: Vec<Option<_>> = stream::iter(found).buffered(PARALLEL_CALLS).try_collect().await?;
         return Ok(found.into_iter().flatten().collect());
     }
     let states = |states: &[JobState]| states.iter().map(|state| i32::from(*state)).collect();
-    let request = ListJobsRequest { all: !mine, states: states(UNENDED), ..ListJobsRequest::default() };
+    let request = ListJobsRequest { all: !mine, states: states(ACTIVE_STATES), ..ListJobsRequest::default() };
     let mut found = grid.jobs().list_up_to(request, None).await?;
     if filter.states.any_ended() {
-        let created_after = filter.ended_since.checked_sub(LONGEST).ok().map(proto_time);
+        let created_after = filter.ended_since.checked_sub(MAX_LOOKBACK).ok().map(proto_time);
         let request =
-            ListJobsRequest { all: !mine, states: states(ENDED), created_after, ..ListJobsRequest::default() };
+            ListJobsRequest { all: !mine, states: states(FINAL_STATES), created_after, ..ListJobsRequest::default() };
         let ended = grid.jobs().list_up_to(request, None).await?;
         found.extend(ended.into_iter().filter(|job| moment(job.end_time).is_none_or(|end| end >= filter.ended_since)));
     }
@@ -320,14 +320,14 @@ async fn explain(grid: &client::Grid, lines: &mut [Line]) {
             line.reason = "JobHeldUser";
         } else if line.job.not_before.is_some() {
             line.reason = "BeginTime";
-        } else if position < EXPLAINED {
+        } else if position < EXPLAINED_JOBS {
             let index = line.task().map(|task| task.index);
             let answer = grid.jobs().explain(ExplainJobRequest { job_id: line.job.id, index }).await;
             let first = answer.ok().and_then(|answer| answer.reasons.first().map(|one| one.reason()));
             line.reason = first.map_or("None", state::reason);
         }
     });
-    stream::iter(asked).buffer_unordered(PARALLEL).collect::<()>().await;
+    stream::iter(asked).buffer_unordered(PARALLEL_CALLS).collect::<()>().await;
 }
 
 #[cfg(test)]

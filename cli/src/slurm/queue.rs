@@ -5,7 +5,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 use super::{
-    columns::{self, Column, Manner},
+    columns::{self, Column, ColumnStyle},
     layout::{self, Letters},
     listing::{self, Filter, Line},
     state::{self, States},
@@ -23,8 +23,8 @@ pub(super) const SYNTAX: Syntax = Syntax {
 const FORMAT: &str = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R";
 const LONG: &str = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R";
 const START: &str = "%.18i %.9P %.8j %.8u %.2t %.19S %.6D %R";
-/// Ended jobs stay so long in what `--states=all` lists: the usual `MinJobAge` of Slurm.
-pub const KEPT: Duration = Duration::from_secs(300);
+/// The time for which `--states=all` lists an ended job: Slurm's default `MinJobAge`.
+pub const ENDED_JOB_WINDOW: Duration = Duration::from_secs(300);
 
 /// The layout of a line.
 enum Table {
@@ -73,7 +73,7 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     given.finish("squeue", "all local hide noconvert only-job-state verbose");
     let now = Timestamp::now();
     let filter = Filter {
-        ended_since: now.checked_sub(KEPT).unwrap_or(now),
+        ended_since: now.checked_sub(ENDED_JOB_WINDOW).unwrap_or(now),
         reasons: table.tells(&[Column::Reason, Column::NodesOrReason]),
         selectors,
         states,
@@ -90,7 +90,9 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     if headers {
         table.line(|(_, header)| header.to_owned())?;
     }
-    lines.iter().try_for_each(|line: &Line| table.line(|(column, _)| columns::value(line, column, Manner::Queue)))?;
+    lines
+        .iter()
+        .try_for_each(|line: &Line| table.line(|(column, _)| columns::value(line, column, ColumnStyle::Queue)))?;
     Ok(0)
 }
 
@@ -147,7 +149,7 @@ mod tests {
         for part in parts {
             let (job, user) = (Arc::new(job.clone()), "root".to_owned());
             let line = Line { job, part, user, reason: "JobArrayTaskLimit" };
-            text += &(letters.write(|(column, _)| columns::value(&line, column, Manner::Queue)) + "\n");
+            text += &(letters.write(|(column, _)| columns::value(&line, column, ColumnStyle::Queue)) + "\n");
         }
         assert_eq!(text, include_str!("testdata/squeue.txt"));
     }

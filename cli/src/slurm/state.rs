@@ -39,7 +39,7 @@ const ALL: [State; 10] =
     [PENDING, RUNNING, COMPLETED, CANCELLED, FAILED, TIMEOUT, OUT_OF_MEMORY, NODE_FAIL, PREEMPTED, DEADLINE];
 
 /// Slurm states that never occur in Millgrid.
-const NEVER: [(&str, &str); 14] = [
+const UNUSED_STATES: [(&str, &str); 14] = [
     ("BOOT_FAIL", "BF"),
     ("CONFIGURING", "CF"),
     ("COMPLETING", "CG"),
@@ -148,7 +148,9 @@ impl States {
         for word in text.split(',') {
             let is = |name: &str, code: &str| word.eq_ignore_ascii_case(name) || word.eq_ignore_ascii_case(code);
             states.extend(ALL.into_iter().filter(|state| is(state.word, state.code)));
-            if !ALL.iter().any(|state| is(state.word, state.code)) && !NEVER.iter().any(|(name, code)| is(name, code)) {
+            if !ALL.iter().any(|state| is(state.word, state.code))
+                && !UNUSED_STATES.iter().any(|(name, code)| is(name, code))
+            {
                 return Err(Failure::usage("", format!("Invalid job state specified: {word}")));
             }
         }

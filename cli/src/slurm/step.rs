@@ -16,14 +16,14 @@ use self::{
     processes::Member,
 };
 use super::{
-    batch::{self, Asked, Script, Streams},
+    batch::{self, BatchRequest, Script, Streams},
     pattern,
 };
 use crate::{
     commands::run,
     context::Context,
     failure::Failure,
-    getopt::{Given, Syntax},
+    getopt::{ParsedArgs, Syntax},
     submission::sbatch::variables::per_node,
     terminal::tell,
 };
@@ -52,12 +52,12 @@ pub(super) const SYNTAX: Syntax = Syntax {
 
 /// Options that are ignored within a job. Most divide its resources among steps, but here each step may use all of the
 /// job's resources.
-const DIVISION: &str = "cpu-bind cpus-per-task cpu-freq exact exclusive gpu-bind gpus gpus-per-node \
+const IGNORED_STEP_OPTIONS: &str = "cpu-bind cpus-per-task cpu-freq exact exclusive gpu-bind gpus gpus-per-node \
     gpus-per-task gres hint job-name jobid mem mem-bind mem-per-cpu \
     overcommit overlap quiet threads-per-core unbuffered verbose wait";
 
 /// The result of trying to run a step.
-pub enum Ran {
+pub enum StepOutcome {
     /// The step ran, and ended with this exit code.
     Ended(u8),
     /// The call is not inside a job; its arguments are returned, to be submitted as a new job.
@@ -82,27 +82,27 @@ struct Step {
 }
 
 /// Runs a step, if this is the task of a job that `sbatch` or `srun` submitted, or a node of a multi-node job.
-pub fn inside(words: Vec<String>) -> Result<Ran, Failure> {
+pub fn inside(words: Vec<String>) -> Result<StepOutcome, Failure> {
     let set = |name: &str| env::var_os(name).is_some();
     if !set("MILLGRID_JOB_ID") || !(set("SLURM_JOB_ID") || set("MILLGRID_NODES")) {
-        return Ok(Ran::NotInside(words));
+        return Ok(StepOutcome::NotInside(words));
     }
     let code = match words.as_slice() {
         [flag] if flag == remote::FLAG => remote::serve()?,
         [flag, step] if flag == mpi::FLAG => mpi::serve(step)?,
         _ => start(SYNTAX.parse(words)?)?,
     };
-    Ok(Ran::Ended(code))
+    Ok(StepOutcome::Ended(code))
 }
 
-fn start(mut given: Given) -> Result<u8, Failure> {
+fn start(mut given: ParsedArgs) -> Result<u8, Failure> {
     let command = command(&mut given)?;
     let allocation = Allocation::of_environment();
     // The locks mark the step's nodes as busy until it ends.
     let (layout, locks) = allocation.place(&mut given)?;
     let mut step = Step::new(command, layout, &mut given);
     let mpi = given.take("mpi").or_else(|| env::var("SLURM_MPI_TYPE").ok());
-    given.finish("srun", DIVISION);
+    given.finish("srun", IGNORED_STEP_OPTIONS);
     if let Some(mpiexec) = mpi::launcher(&step, mpi.as_deref())? {
         step.layout.cyclic = false;
         return processes::supervise(&step, vec![mpi::member(&mpiexec, &step)?], false);
@@ -123,7 +123,7 @@ fn start(mut given: Given) -> Result<u8, Failure> {
 }
 
 impl Step {
-    fn new(command: Vec<String>, layout: Layout, given: &mut Given) -> Self {
+    fn new(command: Vec<String>, layout: Layout, given: &mut ParsedArgs) -> Self {
         let mut file = |name: &str| match given.take(name).unwrap_or_default() {
             name if name == "all" => String::new(),
             name if name == "none" => "/dev/null".to_owned(),
@@ -202,7 +202,7 @@ impl Step {
     }
 }
 
-fn command(given: &mut Given) -> Result<Vec<String>, Failure> {
+fn command(given: &mut ParsedArgs) -> Result<Vec<String>, Failure> {
     if ["pty", "multi-prog"].into_iter().any(|name| given.flag(name)) {
         return Err(Failure::usage(
             "",
@@ -226,7 +226,7 @@ pub async fn outside(words: Vec<String>, context: &Context) -> Result<u8, Failur
     for option in ["mpi", "distribution", "kill-on-bad-exit"] {
         passed.extend(given.take(option).map(|value| format!("--{option}={value}")));
     }
-    let asked = Asked::new(&mut given, &name, Streams::Mirrored)?;
+    let asked = BatchRequest::new(&mut given, &name, Streams::Mirrored)?;
     given.finish("srun", "unbuffered quiet verbose cpu-bind");
     // Several processes are a step of their own, which needs this program on the worker too.
     let body = match asked.processes {

@@ -12,7 +12,7 @@ pub const MAX_FILE_BYTES: usize = 1 << 20;
 
 /// A script's working directory, redirections and signals.
 #[derive(Debug, Clone, Default)]
-pub struct Surroundings {
+pub struct ScriptSetup {
     /// Directory to start in.
     pub directory: String,
     /// Pattern of the file for standard output; empty: the grid's log.
@@ -37,7 +37,7 @@ pub const REQUEUE_CODE: u32 = 219;
 /// hit the wrapper too, and lose the request.
 const REQUEUE_GRACE_SECONDS: u32 = 20;
 
-impl Surroundings {
+impl ScriptSetup {
     /// The worker's script. It is never expanded, so that everything in it stands as `sh` reads it.
     pub fn script(&self) -> String {
         let directory = quoted(&self.directory);
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     /// Runs a script in its surroundings: how it ended, the grid's log, and what is in the file for output.
-    fn run(surroundings: &Surroundings, body: &str) -> (Option<i32>, String, String) {
+    fn run(surroundings: &ScriptSetup, body: &str) -> (Option<i32>, String, String) {
         let folder = tempfile::tempdir().unwrap();
         let path = |name: &str| folder.path().join(name);
         fs::create_dir(path("run")).unwrap();
@@ -164,7 +164,7 @@ mod tests {
         fs::write(path(ENVIRONMENT), "slurm_start() { exec \"$@\"; }\n").unwrap();
         let within = |name: &str| name.replace("DIR", folder.path().to_str().unwrap());
         let (directory, output) = (within(&surroundings.directory), within(&surroundings.output));
-        fs::write(path("start"), Surroundings { directory, output, ..surroundings.clone() }.script()).unwrap();
+        fs::write(path("start"), ScriptSetup { directory, output, ..surroundings.clone() }.script()).unwrap();
         let mut shell = Command::new("/bin/sh");
         let values = [("SLURM_JOB_ID", "42_7"), ("SLURM_ARRAY_JOB_ID", "42"), ("SLURM_ARRAY_TASK_ID", "7")];
         shell.arg("start").arg("a b").current_dir(folder.path()).envs(values).env_remove("MILLGRID_DEADLINE");
@@ -175,10 +175,10 @@ mod tests {
 
     #[test]
     fn a_script_has_its_directory_and_its_file() {
-        let plain = Surroundings {
+        let plain = ScriptSetup {
             directory: "DIR/run".to_owned(),
             output: "DIR/run/%A_%3a.out".to_owned(),
-            ..Surroundings::default()
+            ..ScriptSetup::default()
         };
         let (code, log, output) = run(&plain, "basename \"$PWD\"; echo \"$1\" >&2; exit 3");
         assert_eq!((code, output.as_str()), (Some(3), "run\na b\n"));
@@ -188,14 +188,14 @@ mod tests {
     #[test]
     fn without_its_directory_it_runs_all_the_same() {
         let (directory, output) = ("/no/such place".to_owned(), "/no/such place/%j.out".to_owned());
-        let (code, log, _) = run(&Surroundings { directory, output, ..Surroundings::default() }, "echo here; exit 3");
+        let (code, log, _) = run(&ScriptSetup { directory, output, ..ScriptSetup::default() }, "echo here; exit 3");
         assert_eq!(code, Some(3));
         assert!(log.contains("/no/such place is not on this worker") && log.ends_with("here\n"), "{log}");
     }
 
     #[test]
     fn it_is_started_again_when_it_asks_for_it() {
-        let requeue = Surroundings { directory: "DIR/run".to_owned(), requeue: true, ..Surroundings::default() };
+        let requeue = ScriptSetup { directory: "DIR/run".to_owned(), requeue: true, ..ScriptSetup::default() };
         let code = |body: &str| run(&requeue, body).0;
         assert_eq!(code(&format!("touch \"${REQUEUE}\"; exit 3")), Some(REQUEUE_CODE as i32));
         assert_eq!(code(&format!("exit {REQUEUE_CODE}")), Some(1));

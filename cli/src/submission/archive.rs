@@ -60,10 +60,10 @@ impl Source {
 }
 
 /// The archives of one submit, each once.
-pub struct Archives(Vec<Packed>);
+pub struct Archives(Vec<HashedArchive>);
 
 /// An archive whose hash is known.
-struct Packed {
+struct HashedArchive {
     source: Source,
     listing: Listing,
     hash: Bytes,
@@ -92,10 +92,10 @@ impl Archives {
             uses.push((spec, used));
         }
         let hashed = listed.into_iter().map(|(source, listing)| hash(source, listing, context));
-        let mut packed = hashed.collect::<Result<Vec<Packed>, Failure>>()?;
+        let mut packed = hashed.collect::<Result<Vec<HashedArchive>, Failure>>()?;
         for (spec, used) in uses {
             spec.archives.extend(used.into_iter().map(|(position, path)| {
-                let Packed { listing, hash, .. } = &packed[position];
+                let HashedArchive { listing, hash, .. } = &packed[position];
                 Archive { hash: hash.clone(), size: listing.size, path, format: listing.format.into() }
             }));
         }
@@ -133,7 +133,7 @@ impl Archives {
     }
 }
 
-impl Packed {
+impl HashedArchive {
     /// A sentence such as "`data` (3 files, 120.00 MiB) would be uploaded".
     fn describe(&self, fate: &str) -> String {
         let (name, Listing { size, .. }) = (self.source.local.display(), &self.listing);
@@ -160,7 +160,7 @@ fn list(source: &Source, canonical: PathBuf, context: &Context) -> Result<Listin
     Ok(listing)
 }
 
-fn hash(source: Source, listing: Listing, context: &Context) -> Result<Packed, Failure> {
+fn hash(source: Source, listing: Listing, context: &Context) -> Result<HashedArchive, Failure> {
     let bar = bar(&source, listing.size, "reading", context);
     let mut hasher = blake3::Hasher::new();
     let read = hasher.update_reader(bar.wrap_read(Content::of(&listing))).map(drop);
@@ -168,7 +168,7 @@ fn hash(source: Source, listing: Listing, context: &Context) -> Result<Packed, F
     if hasher.count() != listing.size {
         return Err(source.changed());
     }
-    Ok(Packed { source, listing, hash: Bytes::copy_from_slice(hasher.finalize().as_bytes()) })
+    Ok(HashedArchive { source, listing, hash: Bytes::copy_from_slice(hasher.finalize().as_bytes()) })
 }
 
 fn bar(source: &Source, size: u64, verb: &str, context: &Context) -> ProgressBar {

@@ -33,7 +33,7 @@ use crate::{
         needs::DEFAULT_CPU_MILLI,
         pairs::Variable,
         selector::JobRef,
-        staging::{self, Staged},
+        staging::{self, StagedInput},
     },
 };
 
@@ -42,7 +42,7 @@ const MAX_LOCAL_FILE_BYTES: usize = 1 << 20;
 
 /// A job to submit, what it refers to, and the dependencies whose number the grid must tell first.
 #[derive(Debug)]
-pub struct Built {
+pub struct PreparedJob {
     /// The spec, complete but for its archives and for `after` on the caller's newest job.
     pub spec: JobSpec,
     /// Data to upload before the job is submitted.
@@ -74,7 +74,7 @@ pub struct Former {
 
 /// The positional arguments of the command line.
 #[derive(Debug, Clone, Default)]
-pub struct Words {
+pub struct Positionals {
     /// A script and its arguments.
     pub script: Vec<String>,
     /// The words after `--`.
@@ -82,7 +82,7 @@ pub struct Words {
 }
 
 /// Builds the job of a command line. `queue` is the configuration's.
-pub fn build(mut options: Options, mut words: Words, queue: Option<&str>) -> Result<Built, Failure> {
+pub fn build(mut options: Options, mut words: Positionals, queue: Option<&str>) -> Result<PreparedJob, Failure> {
     split_marked_outputs(&mut options, &mut words)?;
     let script = words.script.first().map(|path| script::read(path)).transpose()?;
     let command = words.script.into_iter().skip(1).chain(words.command).collect();
@@ -95,7 +95,7 @@ pub fn assemble(
     mut script: Option<Script>,
     command: Vec<String>,
     queue: Option<&str>,
-) -> Result<Built, Failure> {
+) -> Result<PreparedJob, Failure> {
     let (mut notes, mut placement) = (Vec::new(), None);
     if let Some(script) = &mut script {
         options = options.over(std::mem::take(&mut script.options));
@@ -127,10 +127,10 @@ pub fn assemble(
     let mut sources = Vec::from_iter(project);
     for staged in options.input {
         match staged {
-            Staged::Fetched(input) => inputs.push(input),
-            Staged::Local { file, path } if is_archive(&file) => sources.push(input_source(file, path)?),
-            Staged::Local { file, path } => files.push(local_file(&file, path, &mut chunks)?),
-            Staged::Former { job, path } => former.files.push((job, path)),
+            StagedInput::Fetched(input) => inputs.push(input),
+            StagedInput::Local { file, path } if is_archive(&file) => sources.push(input_source(file, path)?),
+            StagedInput::Local { file, path } => files.push(local_file(&file, path, &mut chunks)?),
+            StagedInput::Former { job, path } => former.files.push((job, path)),
         }
     }
     let conditions = [
@@ -222,7 +222,7 @@ pub fn assemble(
     if let Some(name) = script_name.filter(|_| spec.encoded_len() > proto::limits::SPEC_BYTES) {
         return Err(script::too_large(&name));
     }
-    Ok(Built { spec, chunks, sources, after_last, former, placement, first_rows, notes })
+    Ok(PreparedJob { spec, chunks, sources, after_last, former, placement, first_rows, notes })
 }
 
 fn check(spec: &JobSpec, sources: &[archive::Source]) -> Result<(), Failure> {
@@ -258,7 +258,7 @@ fn check(spec: &JobSpec, sources: &[archive::Source]) -> Result<(), Failure> {
 }
 
 /// `--out-optional` and `--out-stream` stand alone or with a `GLOB=PREFIX`; a word behind them that is none is the script.
-fn split_marked_outputs(options: &mut Options, words: &mut Words) -> Result<(), Failure> {
+fn split_marked_outputs(options: &mut Options, words: &mut Positionals) -> Result<(), Failure> {
     for value in options.out_optional.iter_mut().chain(&mut options.out_stream) {
         if !names_output(value) && !matches!(value.as_str(), "" | "1" | "true") {
             words.script.insert(0, std::mem::take(value));

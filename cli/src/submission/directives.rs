@@ -6,13 +6,13 @@ use super::{options::Options, sbatch};
 use crate::{diagnosis, excerpt, failure::Failure};
 
 /// The prefix of a directive.
-const MARK: &str = "#MILLGRID";
+const PREFIX: &str = "#MILLGRID";
 /// Lines with options are looked for so far into a script.
 const DIRECTIVES_BYTES: usize = 32 << 10;
 
 /// The result of reading a script's directives.
 #[derive(Debug)]
-pub struct Asked {
+pub struct Directives {
     /// The options; `#MILLGRID` lines override `#SBATCH` lines.
     pub options: Options,
     /// The `#SBATCH` settings that depend on the final options, if there are such lines.
@@ -22,21 +22,21 @@ pub struct Asked {
 }
 
 /// Reads all lines with options.
-pub fn read(name: &str, body: &[u8]) -> Result<Asked, Failure> {
+pub fn read(name: &str, body: &[u8]) -> Result<Directives, Failure> {
     let head = String::from_utf8_lossy(&body[..body.len().min(DIRECTIVES_BYTES)]);
     let own = parse(name, &head)?;
     let (options, slurm, note) = match sbatch::of_script(name, &head)? {
         Some((theirs, note)) => (own.over(theirs.options), Some((theirs.shape, theirs.placement)), note),
         None => (own, None, None),
     };
-    Ok(Asked { options, slurm, note })
+    Ok(Directives { options, slurm, note })
 }
 
 /// The options of all lines that begin with the mark.
 fn parse(name: &str, head: &str) -> Result<Options, Failure> {
     let mut words = Vec::new();
     for (position, line) in head.lines().enumerate() {
-        let Some(rest) = line.strip_prefix(MARK).filter(|rest| rest.starts_with([' ', '\t'])) else { continue };
+        let Some(rest) = line.strip_prefix(PREFIX).filter(|rest| rest.starts_with([' ', '\t'])) else { continue };
         let at = |failure: String| {
             Failure::usage("", format!("{name}:{}: {failure}", position + 1)).excerpt(excerpt::of_options(
                 position + 1,
@@ -53,7 +53,7 @@ fn parse(name: &str, head: &str) -> Result<Options, Failure> {
 }
 
 fn options(words: &[String]) -> Result<Options, (String, String)> {
-    let command = clap::Command::new(MARK).no_binary_name(true).disable_help_flag(true);
+    let command = clap::Command::new(PREFIX).no_binary_name(true).disable_help_flag(true);
     // Environment variables override a script's options later, so they are not read here.
     let command = Options::augment_args(command).mut_args(|argument| argument.env(Resettable::Reset));
     let matches = command.try_get_matches_from(words).and_then(|matches| Options::from_arg_matches(&matches));

@@ -25,7 +25,7 @@ use self::{
     vars::Vars,
 };
 use super::{
-    build::{self, Built},
+    build::{self, PreparedJob},
     chunks::Chunks,
     options::Options,
 };
@@ -44,7 +44,7 @@ const MAX_SUBMIT_BYTES: usize = 16 << 20;
 
 /// Options that read a job file.
 #[derive(Debug, Clone, Default, clap::Args)]
-pub struct Given {
+pub struct JobFileArgs {
     /// Submit the jobs of a job file (- is stdin); command-line options override the file
     #[arg(short, long, env = "MILLGRID_SUBMIT_FILE", hide_env = true, value_name = "JOB.toml")]
     pub file: Option<PathBuf>,
@@ -63,7 +63,7 @@ fn variable(text: &str) -> Result<(String, String), Malformed> {
 #[derive(Debug)]
 pub struct Flow {
     /// The jobs in dependency order: each follows the jobs that it waits for. The first has the chunks of all.
-    pub jobs: Vec<Built>,
+    pub jobs: Vec<PreparedJob>,
     /// The dependencies, by positions in `jobs`.
     pub edges: Vec<Edge>,
     /// For each job of the file, its position in `jobs`.
@@ -105,7 +105,7 @@ fn of_text(
     let (order, edges) = flow::order(document, &mut top.jobs)?;
     let mut positions = vec![0; top.jobs.len()];
     order.iter().enumerate().for_each(|(position, job)| positions[*job] = position);
-    let mut jobs: Vec<Option<Built>> = Vec::with_capacity(top.jobs.len());
+    let mut jobs: Vec<Option<PreparedJob>> = Vec::with_capacity(top.jobs.len());
     let (mut chunks, mut bytes) = (Chunks::default(), 0);
     let scheduled = above.scheduled || top.schedule.is_some();
     for job in top.jobs {
@@ -139,7 +139,7 @@ fn of_text(
                 .hint("use it as a placeholder in the file, or leave this `--set` out"));
         }
     }
-    let mut jobs: Vec<Built> = order.into_iter().filter_map(|job| jobs[job].take()).collect();
+    let mut jobs: Vec<PreparedJob> = order.into_iter().filter_map(|job| jobs[job].take()).collect();
     jobs[0].chunks = chunks;
     Ok(Flow { jobs, edges, positions, request_id: top.request_id, schedule: top.schedule })
 }

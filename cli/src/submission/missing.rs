@@ -8,12 +8,12 @@ use tokio::time::timeout;
 use crate::{context::Context, tail, terminal::tell};
 
 /// The ways in which shells and interpreters say that a file is missing, in lower case.
-const COMPLAINTS: [&str; 6] =
+const MISSING_FILE_PHRASES: [&str; 6] =
     ["no such file", "not found", "can't open", "cannot open", "cannot find", "no module named"];
 /// The last lines of standard error that are searched.
 const LINES: usize = 20;
 /// The hint is skipped if the log can't be read by then.
-const PATIENCE: Duration = Duration::from_secs(5);
+const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Prints the hint on stderr, if it applies to the job's first failure.
 pub async fn hint(job: &Job, grid: &client::Grid, context: &Context) {
@@ -25,7 +25,7 @@ pub async fn hint(job: &Job, grid: &client::Grid, context: &Context) {
         Cause::ExitCode => {
             let index = failure.indexes.first().copied().unwrap_or_default();
             let request = ReadLogsRequest { job_id: job.id, index, ..ReadLogsRequest::default() };
-            let Ok(Ok(tail)) = timeout(PATIENCE, tail::read(grid, &request, LogStream::Stderr, LINES)).await else {
+            let Ok(Ok(tail)) = timeout(LOG_TIMEOUT, tail::read(grid, &request, LogStream::Stderr, LINES)).await else {
                 return;
             };
             String::from_utf8_lossy(&tail.content).into_owned()
@@ -51,7 +51,7 @@ pub async fn hint(job: &Job, grid: &client::Grid, context: &Context) {
 fn missing_file(errors: &str, is_local: impl Fn(&str) -> bool) -> Option<String> {
     errors.lines().find_map(|line| {
         let lower = line.to_ascii_lowercase();
-        let complaint = COMPLAINTS.iter().find(|complaint| lower.contains(**complaint))?;
+        let complaint = MISSING_FILE_PHRASES.iter().find(|complaint| lower.contains(**complaint))?;
         // A line begins with the name of the program that complains, which is not the missing file.
         let subject = line.split_once(": ").filter(|(_, rest)| rest.contains(": ") || rest.contains(['\'', '"']));
         let words = subject.map_or(line, |(_, rest)| rest).split([' ', '\'', '"', '`', ':', ',']);

@@ -4,7 +4,9 @@ use std::path::PathBuf;
 
 use clap::builder::FalseyValueParser;
 
-use super::{image::Image, needs::Needs, nodes::Nodes, project::Project, retrying::Retrying, rows::source::Sweeping};
+use super::{
+    image::Image, needs::Needs, nodes::Nodes, project::Project, retrying::RetryOptions, rows::source::SweepOptions,
+};
 use crate::grammar::{
     array::{self, Array},
     duration, moment,
@@ -12,7 +14,7 @@ use crate::grammar::{
     pairs::{self, Variable},
     resources,
     selector::JobRef,
-    staging::{self, Staged},
+    staging::{self, StagedInput},
 };
 
 /// Options of submit and run. Environment: `MILLGRID_SUBMIT_<OPTION>`.
@@ -60,7 +62,7 @@ pub struct Options {
     pub retries: Option<u32>,
     /// What is tried again, when, and with how much memory.
     #[command(flatten)]
-    pub retrying: Retrying,
+    pub retrying: RetryOptions,
     /// Where tasks may run, and what else they take.
     #[command(flatten)]
     pub needs: Needs,
@@ -93,10 +95,10 @@ pub struct Options {
     pub each_line: Option<PathBuf>,
     /// Other things that have a task for each row.
     #[command(flatten)]
-    pub sweeping: Sweeping,
+    pub sweeping: SweepOptions,
     /// Stage an input: s3://bucket/key, job:41/PATH, https://HOST/PATH#sha256=HEX or a local file or directory; may be repeated
     #[arg(long = "in", env = "MILLGRID_SUBMIT_IN", hide_env = true, value_parser = staging::input, value_name = "SRC[:DST]", help_heading = "Inputs and outputs")]
-    pub input: Vec<Staged>,
+    pub input: Vec<StagedInput>,
     /// Upload matching files when the task succeeds, GLOB=s3://bucket/prefix/; may be repeated
     #[arg(id = "out", long = "out", env = "MILLGRID_SUBMIT_OUT", hide_env = true, value_parser = staging::output, value_name = "GLOB=PREFIX", help_heading = "Inputs and outputs")]
     pub output: Vec<proto::v1::Output>,

@@ -7,17 +7,17 @@ use proto::{template, v1::JobSpec};
 use crate::{failure::Failure, grammar::words};
 
 /// Names that every task has a value for.
-const ALWAYS: [&str; 4] = ["index", "job", "attempt", proto::task_id::PLACEHOLDER];
+const BUILT_IN_NAMES: [&str; 4] = ["index", "job", "attempt", proto::task_id::PLACEHOLDER];
 /// The same for the jobs of a schedule.
-const SCHEDULED: [&str; 6] = ["index", "job", "attempt", proto::task_id::PLACEHOLDER, "slot", "slot.date"];
+const SCHEDULE_NAMES: [&str; 6] = ["index", "job", "attempt", proto::task_id::PLACEHOLDER, "slot", "slot.date"];
 /// The label of a schedule's jobs. It marks them until they are sent; the grid gives it its value.
 pub const SCHEDULE_LABEL: &str = "millgrid/schedule";
 /// Names that a message lists.
-const LISTED: usize = 12;
+const SHOWN_NAMES: usize = 12;
 
 /// The placeholders that have a value in every task of this job.
 pub fn built_in(spec: &JobSpec) -> &'static [&'static str] {
-    if spec.labels.contains_key(SCHEDULE_LABEL) { &SCHEDULED } else { &ALWAYS }
+    if spec.labels.contains_key(SCHEDULE_LABEL) { &SCHEDULE_NAMES } else { &BUILT_IN_NAMES }
 }
 
 /// Checks all texts of a job in which placeholders stand; `named` are those that its rows have a value for.
@@ -42,7 +42,7 @@ pub fn check(spec: &JobSpec, named: &[String]) -> Result<(), Failure> {
 fn list<'n>(names: impl Iterator<Item = &'n str> + Clone) -> String {
     // Each column has two names; the shorter one says enough. Hardly anyone needs the number for Slurm scripts.
     let short = names.filter(|name| !name.starts_with("row.") && *name != proto::task_id::PLACEHOLDER);
-    let listed: Vec<String> = short.clone().take(LISTED).map(|name| format!("`{{{name}}}`")).collect();
+    let listed: Vec<String> = short.clone().take(SHOWN_NAMES).map(|name| format!("`{{{name}}}`")).collect();
     let more = short.count() - listed.len();
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     format!("there are {}{more}", listed.join(", "))

@@ -10,7 +10,7 @@ use proto::{
 use serde::Serialize;
 
 /// Tasks that a plan shows.
-const SHOWN: usize = 3;
+const SHOWN_TASKS: usize = 3;
 /// Bytes that a plan fills in for the placeholders of one task; further placeholders are shown as they are written.
 const MAX_PREVIEW_BYTES: usize = 2 << 20;
 
@@ -20,12 +20,12 @@ pub struct FirstTask {
     index: u64,
     /// The command, or the script's arguments if there is a script.
     command: Vec<String>,
-    inputs: Vec<Staged>,
-    outputs: Vec<Staged>,
+    inputs: Vec<Transfer>,
+    outputs: Vec<Transfer>,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
-struct Staged {
+struct Transfer {
     from: String,
     to: String,
 }
@@ -37,10 +37,10 @@ pub fn first_tasks(spec: &JobSpec, rows: &[String]) -> Vec<FirstTask> {
     let ranges = spec.array.as_ref().map_or(&alone[..], |array| &array.ranges);
     let indexes = ranges.iter().flat_map(|range| {
         let (first, stride) = (range.first, range.stride());
-        (0..range.count().min(SHOWN as u64)).map(move |position| first + position * stride)
+        (0..range.count().min(SHOWN_TASKS as u64)).map(move |position| first + position * stride)
     });
     let rows = rows.iter().map(|row| Row::parse(row).unwrap_or_default()).chain(std::iter::repeat(Row::default()));
-    indexes.take(SHOWN).zip(rows).map(|(index, row)| task(spec, index, &row)).collect()
+    indexes.take(SHOWN_TASKS).zip(rows).map(|(index, row)| task(spec, index, &row)).collect()
 }
 
 fn task(spec: &JobSpec, index: u64, row: &Row) -> FirstTask {
@@ -58,7 +58,7 @@ fn task(spec: &JobSpec, index: u64, row: &Row) -> FirstTask {
         Some(value)
     };
     let filled = |text: &String| template::expand(text, bounded).unwrap_or_default();
-    let staged = |from: &String, to: &String| Staged { from: filled(from), to: filled(to) };
+    let staged = |from: &String, to: &String| Transfer { from: filled(from), to: filled(to) };
     FirstTask {
         index,
         command: spec.command.iter().map(filled).collect(),

@@ -8,7 +8,7 @@ use std::{
 use clap::builder::FalseyValueParser;
 use proto::{archives::PROJECT_PATH, v1::PythonEnvironment};
 
-use crate::{failure::Failure, grammar::staging::Staged};
+use crate::{failure::Failure, grammar::staging::StagedInput};
 
 /// The project that goes with a job, and its Python environment.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -46,9 +46,9 @@ impl Project {
     }
 
     /// Checks the options, and returns the job's environment. The files that it needs are added to `inputs`.
-    pub fn environment(&self, inputs: &mut Vec<Staged>) -> Result<Option<PythonEnvironment>, Failure> {
+    pub fn environment(&self, inputs: &mut Vec<StagedInput>) -> Result<Option<PythonEnvironment>, Failure> {
         let project = self.ship.as_deref().map(directory).transpose()?;
-        inputs.extend(self.ship_of.map(|job| Staged::Former { job, path: PROJECT_PATH.to_owned() }));
+        inputs.extend(self.ship_of.map(|job| StagedInput::Former { job, path: PROJECT_PATH.to_owned() }));
         let Some(file) = &self.requirements else {
             return self.uv.then(|| self.check_uv().map(|()| PythonEnvironment::default())).transpose();
         };
@@ -58,7 +58,7 @@ impl Project {
         }
         let path = place_of(file, project.as_deref())?;
         // The file is sent by itself, so that it also arrives without a project, or if it is ignored.
-        let input = Staged::Local { file: file.clone(), path: path.clone() };
+        let input = StagedInput::Local { file: file.clone(), path: path.clone() };
         if !inputs.contains(&input) {
             inputs.push(input);
         }

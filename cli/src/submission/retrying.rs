@@ -5,12 +5,12 @@ use proto::v1::{Cause, RetryPolicy, RetryRule};
 use super::build::proto_duration;
 use crate::{
     failure::Failure,
-    grammar::retrying::{self, Backoff, Growth, RetryOn},
+    grammar::retrying::{self, Backoff, MemoryGrowth, RetryOn},
 };
 
-/// How failed tasks are tried again; how often is `--retries`.
+/// The options that select and delay retries. `--retries` sets their number.
 #[derive(Debug, Clone, Default, clap::Args)]
-pub struct Retrying {
+pub struct RetryOptions {
     /// Retry only after these causes: exit_code, exit_code=75,76, signal, out_of_memory, time_limit; may be repeated [default: all four]
     #[arg(long, env = "MILLGRID_SUBMIT_RETRY_ON", hide_env = true, value_parser = retrying::retry_on, value_name = "CAUSE,...", help_heading = "Retries")]
     pub retry_on: Vec<RetryOn>,
@@ -19,10 +19,10 @@ pub struct Retrying {
     pub backoff: Option<Backoff>,
     /// Retry a task that ran out of memory with FACTOR times as much, up to MAX, e.g. 1.5..32G
     #[arg(long, env = "MILLGRID_SUBMIT_MEM_GROWTH", hide_env = true, value_parser = retrying::growth, value_name = "FACTOR[..MAX]", allow_hyphen_values = true, help_heading = "Retries")]
-    pub mem_growth: Option<Growth>,
+    pub mem_growth: Option<MemoryGrowth>,
 }
 
-impl Retrying {
+impl RetryOptions {
     /// Merges these options with the script's; these take precedence.
     pub fn over(self, script: Self) -> Self {
         Self {
@@ -47,7 +47,7 @@ impl Retrying {
             }
         }
         for rule in rules.iter().filter(|rule| rule.memory_factor_milli > 0) {
-            let growth = Growth { factor_milli: rule.memory_factor_milli, max_mib: rule.max_memory_mib };
+            let growth = MemoryGrowth { factor_milli: rule.memory_factor_milli, max_mib: rule.max_memory_mib };
             check_growth(growth, memory_mib)?;
         }
         Ok(RetryPolicy {
@@ -59,7 +59,7 @@ impl Retrying {
     }
 }
 
-fn check_growth(growth: Growth, memory_mib: Option<u64>) -> Result<(), Failure> {
+fn check_growth(growth: MemoryGrowth, memory_mib: Option<u64>) -> Result<(), Failure> {
     let Some(memory_mib) = memory_mib else {
         return Err(
             Failure::usage("mem-growth", "it needs `--mem`").hint("set the first attempt's memory with `--mem`")
@@ -79,7 +79,7 @@ mod tests {
     fn check(retry_on: &[&str], growth: Option<&str>, expected: &[(Cause, u32)]) {
         let retry_on = retry_on.iter().map(|text| retrying::retry_on(text).unwrap()).collect();
         let mem_growth = growth.map(|text| retrying::growth(text).unwrap());
-        let policy = Retrying { retry_on, backoff: None, mem_growth }.policy(2, Some(100)).unwrap();
+        let policy = RetryOptions { retry_on, backoff: None, mem_growth }.policy(2, Some(100)).unwrap();
         let found: Vec<_> = policy.rules.iter().map(|rule| (rule.cause(), rule.memory_factor_milli)).collect();
         assert_eq!(found, expected);
     }

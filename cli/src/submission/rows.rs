@@ -32,7 +32,7 @@ use crate::{failure::Failure, sheet::Origin, text};
 /// Chunks of one job: 1 GiB.
 const MAX_CHUNKS: usize = proto::limits::BLOBS_OF_A_JOB;
 /// The number of rows that are kept for the preview of `--plan`.
-const FIRST: usize = 3;
+const PREVIEW_ROWS: usize = 3;
 
 /// The result of reading a job's rows.
 #[derive(Debug, Default)]
@@ -49,7 +49,7 @@ pub struct Table {
 pub fn read(source: &Source, spec: &JobSpec, chunks: &mut Chunks) -> Result<Table, Failure> {
     let option = source.option();
     let mut writer = Writer::new(option, spec, chunks);
-    let Found { columns, mut notes } = match source {
+    let ReadSummary { columns, mut notes } = match source {
         Source::Lines(file) => lines::read(&mut Input::open(option, file)?, spec, &mut writer)?,
         Source::Csv(file, form) => {
             let (origin, content) = open(option, file)?;
@@ -69,7 +69,7 @@ pub fn read(source: &Source, spec: &JobSpec, chunks: &mut Chunks) -> Result<Tabl
 
 /// The result of a row reader.
 #[derive(Default)]
-struct Found {
+struct ReadSummary {
     /// The names of the rows' values.
     columns: Vec<String>,
     /// Notes for the submitter.
@@ -130,7 +130,7 @@ impl<'a> Writer<'a> {
         if self.chunk.len() + row.len() + 1 > CHUNK_BYTES {
             self.flush()?;
         }
-        if self.first.len() < FIRST {
+        if self.first.len() < PREVIEW_ROWS {
             self.first.push(row.to_owned());
         }
         self.chunk.extend_from_slice(row.as_bytes());

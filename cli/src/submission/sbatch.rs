@@ -9,7 +9,7 @@ pub mod variables;
 pub use self::{
     header::{Header, SYNTAX},
     placement::Placement,
-    request::{Invalid, Request, read, without_brackets},
+    request::{OptionError, Request, read, without_brackets},
     shape::{GPU_MODEL_LABEL, Shape},
 };
 use super::options::Options;

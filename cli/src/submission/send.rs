@@ -7,12 +7,12 @@ use proto::v1::{
     submit_jobs_request::Edge,
 };
 
-use super::{archive::Archives, build::Built, placeholders, upload};
+use super::{archive::Archives, build::PreparedJob, placeholders, upload};
 use crate::{context, failure::Failure, grammar::selector::JobRef};
 
 /// Submits one job.
 pub async fn send(
-    mut built: Built,
+    mut built: PreparedJob,
     request_id: Option<String>,
     grid: &client::Grid,
     context: &context::Context,
@@ -31,7 +31,7 @@ pub async fn send(
 
 /// Submits several jobs, all or none; in the order in which they are given.
 pub async fn send_all(
-    jobs: Vec<Built>,
+    jobs: Vec<PreparedJob>,
     edges: Vec<Edge>,
     request_id: Option<String>,
     grid: &client::Grid,
@@ -44,13 +44,13 @@ pub async fn send_all(
 
 /// Uploads the rows, files and archives of jobs, and returns the specs that refer to them.
 pub async fn store(
-    mut jobs: Vec<Built>,
+    mut jobs: Vec<PreparedJob>,
     grid: &client::Grid,
     context: &context::Context,
 ) -> Result<Vec<JobSpec>, Failure> {
     complete(&mut jobs, grid, context).await?.upload(grid, context).await?;
     let mut specs = Vec::with_capacity(jobs.len());
-    for Built { spec, chunks, .. } in jobs {
+    for PreparedJob { spec, chunks, .. } in jobs {
         upload::upload(grid, chunks).await?;
         specs.push(unmarked(spec));
     }
@@ -59,7 +59,7 @@ pub async fn store(
 
 /// Like [`store`], for a dry run: nothing is uploaded.
 pub async fn unstored(
-    mut jobs: Vec<Built>,
+    mut jobs: Vec<PreparedJob>,
     grid: &client::Grid,
     context: &context::Context,
 ) -> Result<Vec<JobSpec>, Failure> {
@@ -75,7 +75,7 @@ fn unmarked(mut spec: JobSpec) -> JobSpec {
 /// A dry run of [`send_all`], which uploads nothing. It fails where that would, but a job that fits no pool has a plan
 /// that says so.
 pub async fn plan(
-    jobs: &mut [Built],
+    jobs: &mut [PreparedJob],
     edges: &[Edge],
     grid: &client::Grid,
     context: &context::Context,
@@ -91,7 +91,7 @@ pub async fn plan(
 }
 
 /// Resolves the Slurm options of a job that depend on the grid: partitions, nodes, `--exclusive` and `singleton`.
-pub async fn place(built: &mut Built, context: &context::Context) -> Result<(), Failure> {
+pub async fn place(built: &mut PreparedJob, context: &context::Context) -> Result<(), Failure> {
     if let Some(placement) = built.placement.take() {
         built.notes.extend(placement.resolve(&mut built.spec, &context.grid()?).await?);
     }
@@ -106,7 +106,11 @@ fn named(request_id: Option<String>) -> Result<String, Failure> {
 }
 
 /// Fills in the number of the caller's newest job, what is reused from earlier jobs, and the hashes of archives.
-async fn complete(jobs: &mut [Built], grid: &client::Grid, context: &context::Context) -> Result<Archives, Failure> {
+async fn complete(
+    jobs: &mut [PreparedJob],
+    grid: &client::Grid,
+    context: &context::Context,
+) -> Result<Archives, Failure> {
     let (mut last, mut specs) = (None, BTreeMap::new());
     for built in jobs.iter_mut() {
         for dependency in std::mem::take(&mut built.after_last) {

@@ -6,8 +6,8 @@ use proto::v1::UploadBlobRequest;
 use super::chunks::Chunks;
 use crate::failure::Failure;
 
-/// Chunks on their way at once: enough to share an entry of the log, few enough to bound memory.
-const PARALLEL: usize = 8;
+/// Concurrent uploads: enough to share a log entry, and few enough to bound memory.
+const PARALLEL_CHUNKS: usize = 8;
 
 /// Stores every chunk.
 pub async fn upload(grid: &client::Grid, chunks: Chunks) -> Result<(), Failure> {
@@ -20,5 +20,5 @@ pub async fn upload(grid: &client::Grid, chunks: Chunks) -> Result<(), Failure> 
         }
         Ok(())
     });
-    stream::iter(uploads).buffer_unordered(PARALLEL).try_collect().await
+    stream::iter(uploads).buffer_unordered(PARALLEL_CHUNKS).try_collect().await
 }

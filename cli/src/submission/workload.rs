@@ -1,7 +1,7 @@
 //! The arguments that say what to run, which `submit` and `schedule set` share.
 
 use super::{
-    build::{self, Words},
+    build::{self, Positionals},
     job_file::{self, Flow},
     options::Options,
     send,
@@ -13,7 +13,7 @@ use crate::{context::Context, failure::Failure};
 pub struct Workload {
     /// The job file, if there is one.
     #[command(flatten)]
-    pub given: job_file::Given,
+    pub given: job_file::JobFileArgs,
     #[command(flatten)]
     options: Options,
     /// Script to upload and run (- is stdin), and its arguments
@@ -58,7 +58,8 @@ impl Workload {
                     .hint("name one, `-f job.toml`"))
             }
             (None, _) => {
-                let built = build::build(self.options, Words { script: self.script, command: self.command }, queue)?;
+                let built =
+                    build::build(self.options, Positionals { script: self.script, command: self.command }, queue)?;
                 Ok(Flow { jobs: vec![built], edges: Vec::new(), positions: vec![0], request_id: None, schedule: None })
             }
         }

@@ -11,7 +11,7 @@ use tokio::{
 };
 
 use super::{
-    PORT, Started, Target, USED, read_port,
+    LAST_USED_FILE, PORT_FILE, StartReport, Target, read_port,
     session::{Opener, Session},
 };
 use crate::{failure::Failure, files, output, signals::Signals, terminal::tell};
@@ -21,7 +21,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// A session is broken if a new connection's TLS handshake gets no answer within this time.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 /// The least time between two sessions, and the interval of checks for idleness.
-const PAUSE: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Serves until the tunnel is idle or closed. If no session can be opened, the server ends too: the next command then
 /// starts one with its own, possibly newer, credentials.
@@ -38,8 +38,8 @@ pub async fn serve(target: &Target) -> Result<(), Failure> {
     let started = started.await;
     // The parent may be gone, and other commands may be waiting.
     let _ = output::json_line(&match &started {
-        Ok(_) => Started::Ready,
-        Err(failure) => Started::Failed {
+        Ok(_) => StartReport::Ready,
+        Err(failure) => StartReport::Failed {
             message: failure.to_string(),
             hint: failure.hint_text().to_owned(),
             is_denied: failure.exit_code() == 4,
@@ -56,7 +56,7 @@ pub async fn serve(target: &Target) -> Result<(), Failure> {
         opener.close(session).await;
         let Some(reason) = broken else { return Ok(()) };
         tell!("lost {instance}: {reason}");
-        sleep(PAUSE).await;
+        sleep(CHECK_INTERVAL).await;
         session = opener.open(Some(&instance)).await?;
     }
 }
@@ -67,13 +67,13 @@ async fn listen(directory: &Path) -> io::Result<TcpListener> {
         Ok(listener) => listener,
         Err(_) => TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?,
     };
-    files::replace(&directory.join(PORT), listener.local_addr()?.port().to_string().as_bytes(), 0o600)?;
+    files::replace(&directory.join(PORT_FILE), listener.local_addr()?.port().to_string().as_bytes(), 0o600)?;
     Ok(listener)
 }
 
 /// Forwards connections through one session. Returns why the session broke, or `None` if the tunnel is no longer needed.
 async fn forward_all(listener: &TcpListener, session: &mut Session, directory: &Path) -> Option<String> {
-    let (mut connections, mut checks, port) = (JoinSet::new(), interval(PAUSE), session.port);
+    let (mut connections, mut checks, port) = (JoinSet::new(), interval(CHECK_INTERVAL), session.port);
     loop {
         tokio::select! {
             Ok((client, _)) = listener.accept() => drop(connections.spawn(forward(client, port))),
@@ -84,7 +84,7 @@ async fn forward_all(listener: &TcpListener, session: &mut Session, directory: &
             }
             reason = session.ended() => return Some(reason),
             _ = checks.tick() => {
-                let used = fs::metadata(directory.join(USED)).and_then(|file| file.modified()).ok()?;
+                let used = fs::metadata(directory.join(LAST_USED_FILE)).and_then(|file| file.modified()).ok()?;
                 if connections.is_empty() && used.elapsed().is_ok_and(|idle| idle > IDLE_TIMEOUT) {
                     return None;
                 }

@@ -55,14 +55,14 @@ struct Welcome<'a> {
 }
 
 /// The reason why a socket ends.
-enum Ending {
+enum CloseReason {
     /// The page has closed it, or it broke.
     Gone,
     Unauthorized,
     Malformed(&'static str),
 }
 
-impl From<tungstenite::Error> for Ending {
+impl From<tungstenite::Error> for CloseReason {
     fn from(error: tungstenite::Error) -> Self {
         if matches!(error, tungstenite::Error::Capacity(_)) {
             Self::Malformed("a frame is too large")
@@ -95,9 +95,9 @@ pub async fn serve(mut socket: Socket, server: &Server) {
         Err(ending) => Err(ending),
     };
     let (code, reason) = match ending {
-        Ok(()) | Err(Ending::Gone) => (CloseCode::Normal, ""),
-        Err(Ending::Unauthorized) => (UNAUTHORIZED.into(), "this link was used already, or has expired"),
-        Err(Ending::Malformed(reason)) => (CloseCode::Protocol, reason),
+        Ok(()) | Err(CloseReason::Gone) => (CloseCode::Normal, ""),
+        Err(CloseReason::Unauthorized) => (UNAUTHORIZED.into(), "this link was used already, or has expired"),
+        Err(CloseReason::Malformed(reason)) => (CloseCode::Protocol, reason),
     };
     let close = async {
         let _ = socket.close(Some(CloseFrame { code, reason: reason.into() })).await;
@@ -107,23 +107,23 @@ pub async fn serve(mut socket: Socket, server: &Server) {
     let _ = timeout(CLOSE_TIMEOUT, close).await;
 }
 
-async fn greet(socket: &mut Socket, server: &Server) -> Result<(), Ending> {
-    let first = timeout(GREETING_TIMEOUT, socket.next()).await.ok().flatten().ok_or(Ending::Gone)??;
+async fn greet(socket: &mut Socket, server: &Server) -> Result<(), CloseReason> {
+    let first = timeout(GREETING_TIMEOUT, socket.next()).await.ok().flatten().ok_or(CloseReason::Gone)??;
     let greeting = first.to_text().ok().and_then(|text| serde_json::from_str::<Greeting>(text).ok());
-    let Greeting { code, token } = greeting.ok_or(Ending::Malformed("expected a code or a token"))?;
+    let Greeting { code, token } = greeting.ok_or(CloseReason::Malformed("expected a code or a token"))?;
     let token = server.access.admit(&code.unwrap_or_default(), &token.unwrap_or_default(), Instant::now());
-    let welcome = Welcome { token: token.ok_or(Ending::Unauthorized)?, session: &server.session };
+    let welcome = Welcome { token: token.ok_or(CloseReason::Unauthorized)?, session: &server.session };
     let welcome = serde_json::to_string(&welcome).expect("it has only strings and a flag");
     Ok(socket.send(Message::text(welcome)).await?)
 }
 
 /// Carries calls. While the page doesn't read, neither does this loop, and each call holds one response at most.
-async fn relay(socket: &mut Socket, server: &Server) -> Result<(), Ending> {
+async fn relay(socket: &mut Socket, server: &Server) -> Result<(), CloseReason> {
     let (replies, mut outgoing) = mpsc::channel::<(u32, Reply)>(1);
     let mut calls: HashMap<u32, OpenCall> = HashMap::new();
     loop {
         let message = tokio::select! {
-            message = socket.next() => message.ok_or(Ending::Gone)??,
+            message = socket.next() => message.ok_or(CloseReason::Gone)??,
             Some((number, reply)) = outgoing.recv() => {
                 let is_open = match &reply {
                     Reply::Message(_) => calls.contains_key(&number),
@@ -136,14 +136,14 @@ async fn relay(socket: &mut Socket, server: &Server) -> Result<(), Ending> {
             }
         };
         let (number, request) = match message {
-            Message::Binary(bytes) => frame::decode(bytes).ok_or(Ending::Malformed("a frame is malformed"))?,
-            Message::Text(_) => return Err(Ending::Malformed("expected a binary frame")),
+            Message::Binary(bytes) => frame::decode(bytes).ok_or(CloseReason::Malformed("a frame is malformed"))?,
+            Message::Text(_) => return Err(CloseReason::Malformed("expected a binary frame")),
             Message::Close(_) => return Ok(()),
             Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => continue,
         };
         match request {
             Request::Call { .. } if calls.contains_key(&number) => {
-                return Err(Ending::Malformed("a call's number is in use"));
+                return Err(CloseReason::Malformed("a call's number is in use"));
             }
             Request::Call { .. } if calls.len() >= MAX_CALLS => {
                 let message = format!("this tab has {MAX_CALLS} open calls, which is the limit");

@@ -6,7 +6,7 @@ use super::{Column, Row, or_dash, text};
 
 /// A context in a list.
 #[derive(Debug, Serialize)]
-pub struct Listed {
+pub struct ContextRow {
     /// The name that `--context` takes.
     pub name: String,
     /// Whether this is the current context.
@@ -30,7 +30,7 @@ pub struct Setting {
     pub overrides: Vec<String>,
 }
 
-impl Row for Listed {
+impl Row for ContextRow {
     const TABLE: &'static [Column<Self>] = &[
         ("NAME", |context| context.name.clone()),
         ("CURRENT", |context| String::from(if context.current { "*" } else { "" })),

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use proto::v1::{Cause, FailureGroup, Job, JobSpec, JobState, Resources, Task, TaskCounts, TaskState};
 use unicode_width::UnicodeWidthStr;
 
-use super::review::Review;
+use super::review::JobDetails;
 
 /// A time whose age reads the same for half an hour.
 pub fn days_ago() -> Option<prost_types::Timestamp> {
@@ -74,12 +74,12 @@ pub fn tasks() -> Vec<Task> {
 }
 
 /// The review that `show` gathers of [`failed_array`].
-pub fn review() -> Review {
+pub fn review() -> JobDetails {
     let lines = [
         "reading reads.fq",
         "error: record 1204 of reads.fq has 151 bases but 76 qualities; the file may be truncated",
     ];
-    let mut review = Review { samples: [(2, lines.map(str::to_owned).to_vec())].into(), ..Review::default() };
+    let mut review = JobDetails { samples: [(2, lines.map(str::to_owned).to_vec())].into(), ..JobDetails::default() };
     tasks().iter().filter(|task| task.state() == TaskState::Succeeded).for_each(|task| review.usage.add(task));
     review
 }

@@ -23,7 +23,7 @@ pub struct Queue {
     placement: Option<String>,
     usage: f64,
     quotas: Vec<Quota>,
-    uses: Vec<Use>,
+    uses: Vec<OwnerUsage>,
     tier: i32,
     preemptible: bool,
     /// This and the next two are in seconds. A coordinator of an older release has none of them.
@@ -47,7 +47,7 @@ struct Quota {
 
 /// One owner's usage of a queue.
 #[derive(Debug, Serialize)]
-struct Use {
+struct OwnerUsage {
     owner: String,
     queued: u64,
     running: u64,
@@ -96,7 +96,7 @@ impl From<&v1::Queue> for Queue {
             limits: quota.limits.unwrap_or_default().into(),
             max_submits: some(quota.max_submits),
         };
-        let one = |one: &v1::QueueUse| Use {
+        let one = |one: &v1::QueueUse| OwnerUsage {
             owner: one.owner.clone(),
             queued: one.queued,
             running: one.running,

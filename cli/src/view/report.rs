@@ -8,7 +8,7 @@ use proto::v1::{Job, Task};
 pub use self::timeline::MAX_BARS;
 use super::{
     job,
-    review::{self, Review},
+    review::{self, JobDetails},
     times::local,
 };
 use crate::terminal;
@@ -17,7 +17,7 @@ use crate::terminal;
 const MAX_TEXT: usize = 4000;
 
 /// The page. `tasks` are the first of the array, with their attempts.
-pub fn page(job: &Job, review: &Review, tasks: &[Task], now: Timestamp) -> String {
+pub fn page(job: &Job, review: &JobDetails, tasks: &[Task], now: Timestamp) -> String {
     let title = escaped(&review::title(job, None).replace("  ", " · "));
     let mut used = review.usage.facts(job);
     let (cost, facts): (Vec<_>, Vec<_>) = job::facts(job).into_iter().partition(|(name, _)| *name == "cost");
@@ -55,7 +55,7 @@ fn table(facts: &[(&str, String)]) -> String {
     format!("<table>\n{}\n</table>", rows.join("\n"))
 }
 
-fn failures(job: &Job, review: &Review) -> String {
+fn failures(job: &Job, review: &JobDetails) -> String {
     let mut parts = Vec::new();
     for group in review::largest_first(job) {
         parts.push(format!("<p>{}</p>", escaped(&review::failure(group))));
@@ -106,7 +106,7 @@ mod tests {
         };
         job.failures[0].detail = evil();
         job.spec.as_mut().unwrap().command = vec![evil()];
-        let review = Review { samples: [(2, vec![evil()])].into(), ..Review::default() };
+        let review = JobDetails { samples: [(2, vec![evil()])].into(), ..JobDetails::default() };
         let page = page(&job, &review, &[task(evil(), 1)], Timestamp::now());
         assert!(!page.contains("<img") && !page.contains('\x1b'), "{page}");
         assert_eq!(page.matches("&lt;img src=x&gt;").count(), 11, "{page}");
@@ -116,7 +116,7 @@ mod tests {
     fn the_page_of_a_huge_array_is_small_and_says_what_it_leaves_out() {
         let job = Job { task_count: 100_000_000, ..examples::failed_array() };
         let tasks: Vec<Task> = (0..MAX_BARS).map(|at| task(format!("worker-{}", at % 500), 4)).collect();
-        let page = page(&job, &Review::default(), &tasks, Timestamp::now());
+        let page = page(&job, &JobDetails::default(), &tasks, Timestamp::now());
         assert!(page.len() < 1 << 20, "{} bytes", page.len());
         assert!(page.contains("first 1250 of 100000000 tasks") && page.contains("100 of 500 workers"));
     }

@@ -9,13 +9,13 @@ use super::{job, or_dash, rows::Failures, usage::Usage};
 use crate::{grammar::words::Word, terminal};
 
 /// Characters of the bar of progress.
-const BAR: usize = 40;
+const BAR_WIDTH: usize = 40;
 /// The tasks of a group of failures whose rows are shown.
-const ROWS: usize = 3;
+const SHOWN_ROWS: usize = 3;
 
 /// Facts about a job beyond its record.
 #[derive(Debug, Default)]
-pub struct Review {
+pub struct JobDetails {
     /// The resource usage of the tasks that succeeded.
     pub usage: Usage,
     /// The last lines of some failed tasks, by index.
@@ -24,13 +24,16 @@ pub struct Review {
     pub failures: Failures,
 }
 
-impl Review {
+impl JobDetails {
     /// The screen, with no line wider than `columns`.
     pub fn screen(&self, job: &Job, columns: Option<usize>) -> Vec<String> {
         let mut facts = job::facts(job);
         if job.task_count > 1 {
             let tasks = facts.iter().position(|(name, _)| *name == "tasks").unwrap_or_default();
-            facts.insert(tasks, ("progress", progress(job, columns.map_or(BAR, |columns| BAR.min(columns / 2)))));
+            facts.insert(
+                tasks,
+                ("progress", progress(job, columns.map_or(BAR_WIDTH, |columns| BAR_WIDTH.min(columns / 2)))),
+            );
         }
         facts.extend(self.usage.facts(job));
         let mut lines = vec![title(job, columns)];
@@ -64,7 +67,7 @@ impl Review {
     /// The rows of a group's first tasks, and the last lines of the first, each behind the name of its task.
     pub fn sample(&self, job: &Job, group: &FailureGroup) -> Vec<String> {
         let row = |index: &u64| Some(format!("{}.{index} has {}", job.id, self.failures.words(*index)?));
-        let mut sample: Vec<String> = group.indexes.iter().take(ROWS).filter_map(row).collect();
+        let mut sample: Vec<String> = group.indexes.iter().take(SHOWN_ROWS).filter_map(row).collect();
         if let Some((index, lines)) = group.indexes.first().and_then(|index| self.samples.get_key_value(index)) {
             sample.extend(lines.iter().map(|line| format!("{}.{index} | {line}", job.id)));
         }

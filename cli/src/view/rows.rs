@@ -13,7 +13,7 @@ use crate::terminal;
 const VALUE_WIDTH: usize = 60;
 const ROW_WIDTH: usize = 200;
 /// The most shared values that are pointed out.
-const SHARED: usize = 2;
+const SHOWN_SHARED_VALUES: usize = 2;
 
 /// A row for JSON output; `None` if the task has none.
 pub fn json(row: &str) -> Option<Box<RawValue>> {
@@ -85,7 +85,7 @@ impl Failures {
             let others = if *count == 0 { "no task".to_owned() } else { counted(*count, "task") };
             format!("{which} {failed} failed tasks have {}; {others} with it succeeded{among}", pair(name, value))
         };
-        telling.into_iter().take(SHARED).map(sentence).collect()
+        telling.into_iter().take(SHOWN_SHARED_VALUES).map(sentence).collect()
     }
 }
 

@@ -37,14 +37,14 @@ pub fn date(time: SystemTime) -> String {
 }
 
 /// A certificate that expires within this time gets a warning.
-pub const SOON: Duration = Duration::from_secs(14 * 86_400);
+pub const EXPIRY_WARNING: Duration = Duration::from_secs(14 * 86_400);
 
 /// A warning if a certificate with this end has expired or expires soon.
 pub fn certificate_remark(end: Moment) -> Option<String> {
     let end = end?;
     match between(Timestamp::now(), end) {
         Duration::ZERO => Some("its certificate has expired".to_owned()),
-        left if left < SOON => Some(format!("its certificate expires in {}", duration::short(left))),
+        left if left < EXPIRY_WARNING => Some(format!("its certificate expires in {}", duration::short(left))),
         _ => None,
     }
 }

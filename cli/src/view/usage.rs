@@ -13,7 +13,7 @@ use crate::grammar::duration;
 /// Advice leaves this much room above the most that was used.
 const MARGIN: f64 = 1.25;
 /// The load of a shorter task is mostly that of its start.
-const TELLING_SECONDS: f64 = 1.0;
+const MIN_MEASURED_SECONDS: f64 = 1.0;
 
 /// Measurements of tasks that succeeded; a failed one may have stopped before its peak.
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ impl Usage {
     pub fn add(&mut self, task: &Task) {
         self.seconds.push(task.seconds);
         self.max_memory_mib = self.max_memory_mib.max(task.max_memory_mib);
-        if task.seconds >= TELLING_SECONDS {
+        if task.seconds >= MIN_MEASURED_SECONDS {
             self.max_cpus = Some(self.max_cpus.unwrap_or_default().max(task.cpu_seconds / task.seconds));
         }
     }

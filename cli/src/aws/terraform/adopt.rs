@@ -8,18 +8,18 @@ use std::fs;
 use serde_json::{Value, json};
 
 use super::{
-    APPLY_LOG, Plan, Terraform, VARIABLES,
+    APPLY_LOG, Plan, Terraform, VARIABLES_FILE,
     log::{Diagnostic, Event, Log, short_address},
     probe::{self, ProbeError},
 };
 use crate::{aws::state, failure::Failure, files, view::counted};
 
-const IMPORTS: &str = "imports.tf";
+const IMPORTS_FILE: &str = "imports.tf";
 const GRID_TAG: &str = "millgrid:grid";
 
-/// How a resource of some type is recovered.
+/// The method that recovers a type of resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Method {
+enum RecoveryMethod {
     /// Creating it again is harmless.
     Repeat,
     /// Its import ID is this attribute.
@@ -36,14 +36,14 @@ enum Method {
 
 /// A resource whose creation began and didn't fail, but which the state lacks.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Suspect {
+pub struct PossibleOrphan {
     address: String,
     resource_type: String,
     /// The IDs that it may have, the likeliest last; `None` until it has been looked for.
     ids: Option<Vec<String>>,
 }
 
-fn method(resource_type: &str) -> Method {
+fn method(resource_type: &str) -> RecoveryMethod {
     match resource_type.trim_start_matches("aws_") {
         "autoscaling_group"
         | "cloudwatch_log_group"
@@ -52,13 +52,13 @@ fn method(resource_type: &str) -> Method {
         | "kms_alias"
         | "placement_group"
         | "ssm_document"
-        | "ssm_parameter" => Method::Attribute("name"),
-        "s3_bucket" => Method::Attribute("bucket"),
-        "route_table_association" => Method::Association,
-        "iam_policy" | "launch_template" | "lb" | "lb_target_group" | "sns_topic" => Method::Query(&["name"]),
-        "lb_listener" => Method::Query(&["load_balancer_arn", "port"]),
-        "nat_gateway" => Method::Query(&["subnet_id"]),
-        "vpc_endpoint" => Method::Query(&["vpc_id", "service_name"]),
+        | "ssm_parameter" => RecoveryMethod::Attribute("name"),
+        "s3_bucket" => RecoveryMethod::Attribute("bucket"),
+        "route_table_association" => RecoveryMethod::Association,
+        "iam_policy" | "launch_template" | "lb" | "lb_target_group" | "sns_topic" => RecoveryMethod::Query(&["name"]),
+        "lb_listener" => RecoveryMethod::Query(&["load_balancer_arn", "port"]),
+        "nat_gateway" => RecoveryMethod::Query(&["subnet_id"]),
+        "vpc_endpoint" => RecoveryMethod::Query(&["vpc_id", "service_name"]),
         "efs_file_system"
         | "eip"
         | "internet_gateway"
@@ -70,7 +70,7 @@ fn method(resource_type: &str) -> Method {
         | "subnet"
         | "vpc"
         | "vpc_security_group_egress_rule"
-        | "vpc_security_group_ingress_rule" => Method::Tags,
+        | "vpc_security_group_ingress_rule" => RecoveryMethod::Tags,
         "autoscaling_policy"
         | "cloudwatch_dashboard"
         | "cloudwatch_metric_alarm"
@@ -86,14 +86,14 @@ fn method(resource_type: &str) -> Method {
         | "s3_object"
         | "sns_topic_policy"
         | "sns_topic_subscription"
-        | "terraform_data" => Method::Repeat,
-        other if other.starts_with("s3_bucket_") => Method::Repeat,
-        _ => Method::LoggedId,
+        | "terraform_data" => RecoveryMethod::Repeat,
+        other if other.starts_with("s3_bucket_") => RecoveryMethod::Repeat,
+        _ => RecoveryMethod::LoggedId,
     }
 }
 
 /// The resources that the last apply may have left outside the state.
-pub fn suspects(terraform: &Terraform) -> Result<Vec<Suspect>, Failure> {
+pub fn suspects(terraform: &Terraform) -> Result<Vec<PossibleOrphan>, Failure> {
     let path = terraform.root.join(APPLY_LOG);
     let bytes = files::if_there(fs::read(&path)).map_err(|error| Failure::file("read", &path, &error))?;
     let recorded = terraform.state().addresses()?;
@@ -110,7 +110,7 @@ pub async fn unrecorded(terraform: &Terraform) -> Result<(), Failure> {
     }
     let count = counted(suspects.len() as u64, "resource");
     let step = terraform.console.step(&format!("Recovering {count} that an interrupted Terraform was creating"));
-    let (log, imports) = (terraform.root.join(APPLY_LOG), terraform.root.join(IMPORTS));
+    let (log, imports) = (terraform.root.join(APPLY_LOG), terraform.root.join(IMPORTS_FILE));
     let recovered = async {
         // A resource may be found only by the ID of another, which the plan shows once that one is imported.
         while suspects.iter().any(|suspect| suspect.ids.is_none()) {
@@ -119,7 +119,7 @@ pub async fn unrecorded(terraform: &Terraform) -> Result<(), Failure> {
                 break;
             }
         }
-        let plan = plan_imports(terraform, &mut suspects, Suspect::is_recoverable).await?;
+        let plan = plan_imports(terraform, &mut suspects, PossibleOrphan::is_recoverable).await?;
         terraform.apply_with_log(&plan, &step, "recover.log").await
     };
     let recovered: Result<(), Failure> = recovered.await;
@@ -135,23 +135,25 @@ pub async fn unrecorded(terraform: &Terraform) -> Result<(), Failure> {
 }
 
 /// The creations that began and didn't fail.
-fn begun(events: &[Event]) -> Vec<Suspect> {
-    let mut suspects: Vec<Suspect> = Vec::new();
+fn begun(events: &[Event]) -> Vec<PossibleOrphan> {
+    let mut suspects: Vec<PossibleOrphan> = Vec::new();
     for Event { kind, hook, .. } in events.iter().filter(|event| event.hook.action == "create") {
         let (address, resource_type) = (hook.resource.addr.clone(), hook.resource.resource_type.clone());
         let ids = match (kind.as_str(), method(&resource_type)) {
             ("apply_progress", _) => continue,
-            (_, Method::Repeat) => Some(Vec::new()),
-            ("apply_complete", Method::Query(_) | Method::Tags | Method::LoggedId | Method::Attribute(_))
-                if !hook.id_value.is_empty() =>
-            {
-                Some(vec![hook.id_value.clone()])
-            }
+            (_, RecoveryMethod::Repeat) => Some(Vec::new()),
+            (
+                "apply_complete",
+                RecoveryMethod::Query(_)
+                | RecoveryMethod::Tags
+                | RecoveryMethod::LoggedId
+                | RecoveryMethod::Attribute(_),
+            ) if !hook.id_value.is_empty() => Some(vec![hook.id_value.clone()]),
             _ => None,
         };
         suspects.retain(|suspect| suspect.address != address);
         if kind != "apply_errored" {
-            suspects.push(Suspect { address, resource_type, ids });
+            suspects.push(PossibleOrphan { address, resource_type, ids });
         }
     }
     suspects
@@ -160,14 +162,17 @@ fn begun(events: &[Event]) -> Vec<Suspect> {
 /// Plans the chosen suspects alone, with their imports. IDs that don't exist are dropped.
 async fn plan_imports(
     terraform: &Terraform,
-    suspects: &mut [Suspect],
-    is_chosen: fn(&Suspect) -> bool,
+    suspects: &mut [PossibleOrphan],
+    is_chosen: fn(&PossibleOrphan) -> bool,
 ) -> Result<Plan, Failure> {
     loop {
-        let block = |suspect: &Suspect| {
+        let block = |suspect: &PossibleOrphan| {
             Some(format!("import {{\n  to = {}\n  id = {}\n}}\n", suspect.address, json!(suspect.id()?)))
         };
-        state::write(&terraform.root.join(IMPORTS), suspects.iter().filter_map(block).collect::<String>().as_bytes())?;
+        state::write(
+            &terraform.root.join(IMPORTS_FILE),
+            suspects.iter().filter_map(block).collect::<String>().as_bytes(),
+        )?;
         let chosen = suspects.iter().filter(|suspect| is_chosen(suspect));
         let targets: Vec<String> = chosen.map(|suspect| format!("-target={}", suspect.address)).collect();
         // Without any target, Terraform would plan everything.
@@ -193,12 +198,13 @@ async fn plan_imports(
 async fn look_up(
     terraform: &Terraform,
     plan: &Plan,
-    suspects: &mut [Suspect],
+    suspects: &mut [PossibleOrphan],
     warn: impl Fn(&str),
 ) -> Result<bool, Failure> {
-    let variables: Value = serde_json::from_slice(&state::read(&terraform.root.join(VARIABLES))?).unwrap_or_default();
+    let variables: Value =
+        serde_json::from_slice(&state::read(&terraform.root.join(VARIABLES_FILE))?).unwrap_or_default();
     let grid = variables["name"].as_str().unwrap_or_default();
-    let unsure = |suspect: &Suspect, why: &str| {
+    let unsure = |suspect: &PossibleOrphan, why: &str| {
         let name = short_address(&suspect.address);
         warn(&format!("can't tell whether {name} was created ({why}); if so, delete it: its tag {GRID_TAG} is {grid}"));
     };
@@ -206,11 +212,11 @@ async fn look_up(
     for suspect in suspects.iter_mut().filter(|suspect| suspect.ids.is_none()) {
         let Some(attributes) = plan.attributes(&suspect.address) else { continue };
         match method(&suspect.resource_type) {
-            Method::Attribute(name) => {
+            RecoveryMethod::Attribute(name) => {
                 suspect.ids = attributes[name].as_str().map(|id| vec![id.to_owned()]);
                 has_found |= suspect.ids.is_some();
             }
-            Method::LoggedId => {
+            RecoveryMethod::LoggedId => {
                 unsure(suspect, "it can't be searched for");
                 suspect.ids = Some(Vec::new());
             }
@@ -251,11 +257,11 @@ fn query(resource_type: &str, attributes: &Value, grid: &str) -> Option<(String,
             json!({ "name": known("/name")?, "private_zone": true, "vpc_id": known("/vpc/0/vpc_id")? })
         }
         ("aws_efs_file_system", _) => json!({ "tags": { "Name": known("/tags/Name")?, GRID_TAG: grid } }),
-        (_, Method::Association) => {
+        (_, RecoveryMethod::Association) => {
             let filter = json!([{ "name": "association.subnet-id", "values": [known("/subnet_id")?] }]);
             return Some(("aws_route_table".to_owned(), json!({ "filter": filter })));
         }
-        (_, Method::Query(names)) => {
+        (_, RecoveryMethod::Query(names)) => {
             let pairs = names.iter().map(|name| Some(((*name).to_owned(), known(&format!("/{name}"))?)));
             Value::Object(pairs.collect::<Option<_>>()?)
         }
@@ -269,7 +275,7 @@ fn query(resource_type: &str, attributes: &Value, grid: &str) -> Option<(String,
 
 /// The IDs in a data source's result. A search for keys also finds those of deleted grids, which can't be imported.
 fn ids_in(found: &Value, resource_type: &str, attributes: &Value) -> Vec<String> {
-    if method(resource_type) == Method::Association {
+    if method(resource_type) == RecoveryMethod::Association {
         return vec![[&attributes["subnet_id"], &found["id"]].map(|id| id.as_str().unwrap_or_default()).join("/")];
     }
     let ids: Vec<&str> = match found["resource_tag_mapping_list"].as_array() {
@@ -279,13 +285,13 @@ fn ids_in(found: &Value, resource_type: &str, attributes: &Value) -> Vec<String>
     ids.into_iter().map(str::to_owned).collect()
 }
 
-impl Suspect {
+impl PossibleOrphan {
     fn id(&self) -> Option<&String> {
         self.ids.as_ref()?.last()
     }
 
     fn is_recoverable(&self) -> bool {
-        self.id().is_some() || method(&self.resource_type) == Method::Repeat
+        self.id().is_some() || method(&self.resource_type) == RecoveryMethod::Repeat
     }
 
     /// Whether the error says that no resource has this suspect's ID. It has the address only in its text, in quotes.

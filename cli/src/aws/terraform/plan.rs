@@ -9,7 +9,7 @@ use super::log::short_address;
 use crate::failure::Failure;
 
 /// The resources whose deletion loses data.
-const DATA: [&str; 4] = ["aws_s3_bucket", "aws_kms_key", "aws_efs_file_system", "aws_ebs_volume"];
+const STATEFUL_RESOURCES: [&str; 4] = ["aws_s3_bucket", "aws_kms_key", "aws_efs_file_system", "aws_ebs_volume"];
 
 /// What an apply would do.
 pub struct Plan {
@@ -118,7 +118,7 @@ impl Plan {
     pub fn deleted_data(&self) -> Option<String> {
         let mut deleted = self.with("delete").filter(|change| change.action_reason != "replace_because_tainted");
         deleted
-            .find(|change| DATA.contains(&change.resource_type.as_str()))
+            .find(|change| STATEFUL_RESOURCES.contains(&change.resource_type.as_str()))
             .map(|change| short_address(&change.address))
     }
 

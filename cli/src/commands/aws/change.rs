@@ -16,7 +16,7 @@ use crate::{
         programs::Programs,
         release,
         settings::{Settings, Software},
-        state::{self, Phase, Record, StateDirectory},
+        state::{self, GridRecord, Phase, StateDirectory},
         terraform::{Facts, Plan, Terraform},
         wait,
     },
@@ -37,14 +37,14 @@ pub struct Summary {
     create: usize,
     change: usize,
     delete: usize,
-    idle_costs: Vec<cost::Item>,
+    idle_costs: Vec<cost::CostItem>,
     idle_dollars_per_month: u32,
     #[serde(skip)]
     details: Vec<String>,
 }
 
 /// Fails if a newer `millgrid` has changed the grid: this one's modules would undo that.
-pub fn refuse_older_program(record: &Record) -> Result<(), Failure> {
+pub fn refuse_older_program(record: &GridRecord) -> Result<(), Failure> {
     let numbers = |version: &str| version.split('.').map_while(|part| part.parse().ok()).collect::<Vec<u32>>();
     if numbers(VERSION) >= numbers(&record.version) {
         return Ok(());
@@ -89,7 +89,7 @@ pub async fn plan(
 pub async fn apply(
     terraform: &Terraform,
     plan: &Plan,
-    record: &mut Record,
+    record: &mut GridRecord,
     phase: Phase,
     account: &Account,
     invocation: &Invocation,
@@ -103,7 +103,7 @@ pub async fn apply(
     wait::reporting_launches(&Groups::new(account, &state.name), &step, terraform.apply(plan, &step)).await?;
     let connection = Connection::new(state, record, &terraform.state().outputs()?)?;
     let client::CertificateFiles { ca, cert, key } = certificates::admin_files(state);
-    let context = contexts::Written { endpoints: vec![connection.endpoint.clone()], ca, cert, key };
+    let context = contexts::ContextFields { endpoints: vec![connection.endpoint.clone()], ca, cert, key };
     with_contexts(|file| contexts::write(file, &state.name, &context, false))?;
     Ok(connection)
 }
@@ -153,7 +153,7 @@ impl Summary {
         lines.extend(self.details.iter().map(|detail| format!("  {detail}")));
         lines.push(format!("  Resources: {create} to create, {change} to change, {delete} to delete"));
         lines.push("Monthly cost while idle, at us-east-1 prices (other regions cost up to a third more)".to_owned());
-        for cost::Item { item, dollars_per_month } in &self.idle_costs {
+        for cost::CostItem { item, dollars_per_month } in &self.idle_costs {
             let price = dollars_per_month.map_or("extra".to_owned(), |dollars| format!("${dollars}"));
             lines.push(format!("  {price:>6}  {item}"));
         }

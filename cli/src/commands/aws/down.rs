@@ -15,7 +15,7 @@ use crate::{
         console::Console,
         parameters::Parameters,
         settings,
-        state::{Phase, Record},
+        state::{GridRecord, Phase},
         terraform::{Outputs, Terraform},
     },
     aws_error::failed,
@@ -47,7 +47,7 @@ pub struct Args {
 }
 
 #[derive(Serialize)]
-struct Removed<'a> {
+struct DownReport<'a> {
     name: &'a str,
     data_kept: bool,
 }
@@ -112,12 +112,12 @@ pub async fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
             lines.push(format!("These parameters stay, because the grid didn't create them: {}", others.join(", ")));
         }
     }
-    output.one(&Removed { name, data_kept: args.keep_data }, name, || lines)
+    output.one(&DownReport { name, data_kept: args.keep_data }, name, || lines)
 }
 
 async fn remove_resources(
     terraform: &Terraform,
-    record: &mut Record,
+    record: &mut GridRecord,
     keep_data: bool,
     invocation: &Invocation,
 ) -> Result<(), Failure> {

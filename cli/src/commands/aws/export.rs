@@ -13,7 +13,7 @@ use crate::{
         certificates, embedded,
         settings::{self, Software},
         state::{self, Phase},
-        terraform::{PROVIDER_LOCK, StateFile, VARIABLES},
+        terraform::{PROVIDER_LOCK, StateFile, VARIABLES_FILE},
     },
     failure::Failure,
     files,
@@ -33,7 +33,7 @@ pub struct Args {
 }
 
 #[derive(Serialize)]
-struct Exported {
+struct ExportReport {
     directory: String,
 }
 
@@ -59,7 +59,7 @@ pub fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
     }
 
     embedded::write_modules(to)?;
-    state::write_json(&to.join(VARIABLES), &record.settings.variables(name))?;
+    state::write_json(&to.join(VARIABLES_FILE), &record.settings.variables(name))?;
     let mut copies = vec![
         (certificates::ca_file(state), to.join("ca.pem")),
         (StateFile::of(&from).path().to_owned(), StateFile::of(to).path().to_owned()),
@@ -71,7 +71,7 @@ pub fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
     copies.extend(names.iter().map(|name| (from.join(name), to.join(name))));
     copies.iter().try_for_each(|(from, to)| state::write(to, &state::read(from)?))?;
 
-    let exported = Exported { directory: to.display().to_string() };
+    let exported = ExportReport { directory: to.display().to_string() };
     output.one(&exported, &exported.directory, || {
         vec![
             format!("Wrote the root module of `{name}` and a copy of its state to {}.", exported.directory),

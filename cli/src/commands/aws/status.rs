@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Older launch failures aren't shown.
-const RECENT: Duration = Duration::from_secs(3600);
+const LAUNCH_FAILURE_WINDOW: Duration = Duration::from_secs(3600);
 
 #[derive(Serialize)]
 struct Status {
@@ -64,7 +64,7 @@ pub async fn run(invocation: &Invocation) -> Result<u8, Failure> {
             desired: group.desired,
             instances: group.instances.iter().map(|instance| instance.id.clone()).collect(),
             outdated: rollout::outdated(&name, &group, &outputs).len(),
-            launch_failure: groups.launch_failure(&name, SystemTime::now() - RECENT).await,
+            launch_failure: groups.launch_failure(&name, SystemTime::now() - LAUNCH_FAILURE_WINDOW).await,
             name,
         });
     }

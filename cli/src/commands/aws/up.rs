@@ -15,10 +15,10 @@ use crate::{
         groups::{Group, Groups},
         parameters::Parameters,
         programs::Programs,
-        quotas::{self, Need},
+        quotas::{self, QuotaDemand},
         rollout::Rollout,
         settings::{self, Allow, Architecture, MAX_NETWORKS, Pool, Settings, Software},
-        state::{Phase, Record},
+        state::{GridRecord, Phase},
         terraform::{Facts, Terraform},
         wait,
     },
@@ -67,7 +67,7 @@ pub struct Args {
 }
 
 #[derive(Serialize)]
-struct Ready<'a> {
+struct UpReport<'a> {
     name: &'a str,
     endpoint: &'a str,
     bucket: Option<&'a str>,
@@ -151,7 +151,7 @@ pub async fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
         _ => (if was_live { Phase::Changing } else { Phase::Creating }, Phase::Running),
     };
     let mut record = match old {
-        Some(old) => Record { settings, ..old },
+        Some(old) => GridRecord { settings, ..old },
         None => new_record(settings, &account),
     };
     let connection = change::apply(&terraform, &plan, &mut record, during, &account, invocation).await?;
@@ -170,7 +170,7 @@ pub async fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
     with_contexts(|file| contexts::set_current(file, &args.name))?;
     state.enter(&mut record, after)?;
 
-    let ready = Ready {
+    let ready = UpReport {
         name: &args.name,
         endpoint: &connection.endpoint,
         bucket: outputs.bucket.as_deref(),
@@ -179,7 +179,7 @@ pub async fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
     output.one(&ready, &args.name, || ready.lines())
 }
 
-impl Ready<'_> {
+impl UpReport<'_> {
     fn lines(&self) -> Vec<String> {
         let mut lines = vec![format!("The grid `{}` is ready, and is your current context.", self.name)];
         lines.extend(self.bucket.map(|bucket| format!("Jobs can read and write s3://{bucket}/jobs/.")));
@@ -194,7 +194,7 @@ impl Ready<'_> {
     }
 }
 
-fn check_existing(args: &Args, old: &Record) -> Result<(), Failure> {
+fn check_existing(args: &Args, old: &GridRecord) -> Result<(), Failure> {
     let name = &args.name;
     change::refuse_older_program(old)?;
     if args.region.as_ref().is_some_and(|region| *region != old.settings.region) {
@@ -235,7 +235,7 @@ async fn check_name_is_free(account: &Account, groups: &Groups, invocation: &Inv
 }
 
 /// The networks that may connect, after a question if they are most of the internet.
-async fn networks(args: &Args, old: Option<&Record>, invocation: &Invocation) -> Result<Vec<String>, Failure> {
+async fn networks(args: &Args, old: Option<&GridRecord>, invocation: &Invocation) -> Result<Vec<String>, Failure> {
     let known = old.map(|old| old.settings.allow.clone()).unwrap_or_default();
     match args.allow[..] {
         [] => return Ok(known),
@@ -285,9 +285,9 @@ fn pools(args: &Args) -> Result<Option<BTreeMap<String, Pool>>, Failure> {
 }
 
 /// A stored release is kept unless it was packed with other scripts than this program's.
-fn needs_programs(args: &Args, old: Option<&Record>) -> bool {
+fn needs_programs(args: &Args, old: Option<&GridRecord>) -> bool {
     let is_stale =
-        |old: &Record| matches!(old.settings.software, Software::Release(_)) && old.modules != embedded::digest();
+        |old: &GridRecord| matches!(old.settings.software, Software::Release(_)) && old.modules != embedded::digest();
     args.programs.is_some() || (args.image.is_none() && old.is_none_or(is_stale))
 }
 
@@ -310,7 +310,7 @@ async fn check_quotas(
 ) -> Result<(), Failure> {
     let console = invocation.console;
     console.say("Checking quotas");
-    quotas::check(account, &Need::vcpus(facts, groups), is_strict, console).await?;
+    quotas::check(account, &QuotaDemand::vcpus(facts, groups), is_strict, console).await?;
     if terraform.state().addresses()?.iter().any(|address| address.contains(".module.network")) {
         return Ok(());
     }
@@ -318,12 +318,13 @@ async fn check_quotas(
     if vpcs.is_none() || addresses.is_none() {
         console.warn("can't list the region's VPCs or Elastic IP addresses, so their quotas may be used up");
     }
-    let needs = [Need::vpc(vpcs.unwrap_or(0)), Need::addresses(facts.nat_gateways, addresses.unwrap_or(0))];
+    let needs =
+        [QuotaDemand::vpc(vpcs.unwrap_or(0)), QuotaDemand::addresses(facts.nat_gateways, addresses.unwrap_or(0))];
     quotas::check(account, &needs, is_strict, console).await
 }
 
-fn new_record(settings: Settings, account: &Account) -> Record {
-    Record {
+fn new_record(settings: Settings, account: &Account) -> GridRecord {
+    GridRecord {
         account: account.id.clone(),
         profile: account::profile(),
         admin: certificates::admin_name(),

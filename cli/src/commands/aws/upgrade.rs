@@ -17,7 +17,7 @@ use crate::{
         programs::Programs,
         rollout::Rollout,
         settings::{self, Software},
-        state::{Phase, Record},
+        state::{GridRecord, Phase},
         terraform::Terraform,
         wait,
     },
@@ -43,7 +43,7 @@ pub struct Args {
 }
 
 #[derive(Serialize)]
-struct Upgraded<'a> {
+struct UpgradeReport<'a> {
     name: &'a str,
     outdated: u64,
     draining: u64,
@@ -90,18 +90,20 @@ pub async fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
     state.enter(&mut record, Phase::Running)?;
 
     let software = &record.settings.software;
-    output.one(&Upgraded { name, outdated: rollout.count(), draining }, name, || match (rollout.count(), draining) {
-        (0, _) => format!("The grid `{name}` already runs {software}."),
-        (_, 0) => format!("The grid `{name}` runs {software}."),
-        (_, left) => format!(
-            "The coordinators of `{name}` are upgraded. Still draining, and replaced once their tasks end: {}.",
-            counted(left, "worker")
-        ),
+    output.one(&UpgradeReport { name, outdated: rollout.count(), draining }, name, || {
+        match (rollout.count(), draining) {
+            (0, _) => format!("The grid `{name}` already runs {software}."),
+            (_, 0) => format!("The grid `{name}` runs {software}."),
+            (_, left) => format!(
+                "The coordinators of `{name}` are upgraded. Still draining, and replaced once their tasks end: {}.",
+                counted(left, "worker")
+            ),
+        }
     })
 }
 
 /// The programs to pack. Without options, an image stays, and so does the release of an interrupted upgrade.
-fn programs(args: &Args, record: &Record) -> Result<Option<Programs>, Failure> {
+fn programs(args: &Args, record: &GridRecord) -> Result<Option<Programs>, Failure> {
     let is_resumed = record.phase == Phase::Upgrading && record.modules == embedded::digest();
     let stays = is_resumed || matches!(record.settings.software, Software::Image(_));
     if args.image.is_some() || (args.programs.is_none() && stays) {

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use client::Answer;
 use proto::v1::{ReadAuditRequest, cluster_service_client::ClusterServiceClient};
 
-use crate::{context::Context, failure::Failure, globals::Format, output::Part, view::audit::Action};
+use crate::{context::Context, failure::Failure, globals::Format, output::PagedList, view::audit::Action};
 
 /// Shows the audit log.
 pub async fn run(since: Option<Duration>, owner: String, context: &Context) -> Result<(), Failure> {
@@ -19,7 +19,7 @@ pub async fn run(since: Option<Duration>, owner: String, context: &Context) -> R
     };
     let mut answers = grid.call(open).await?;
     let in_parts = matches!(context.output.format(), Format::Jsonl | Format::Csv | Format::Id);
-    let (mut part, mut all) = (in_parts.then(|| Part::new(context.output)), Vec::new());
+    let (mut part, mut all) = (in_parts.then(|| PagedList::new(context.output)), Vec::new());
     loop {
         let refused = |status| client::Error::Refused(Box::new(Answer::from_status(&status, "")));
         let message = answers.message().await.map_err(refused)?;

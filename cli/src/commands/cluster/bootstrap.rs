@@ -8,14 +8,14 @@ use serde::Serialize;
 
 use crate::{context::Context, failure::Failure};
 
-/// The members of a grid that miss a coordinator say so within this time.
-const HEARD: Duration = Duration::from_secs(3);
+/// The time within which an existing cluster contacts a coordinator that it misses.
+const DISCOVERY_DELAY: Duration = Duration::from_secs(3);
 
 /// The time for which `accept` waits for an endpoint if another one has answered.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Serialize)]
-struct Answered<'a> {
+struct BootstrapReport<'a> {
     cluster_id: &'a str,
     members: Vec<&'a str>,
 }
@@ -39,7 +39,7 @@ pub async fn run(single: bool, context: &Context) -> Result<(), Failure> {
     let timeout = context.globals.timeout.unwrap_or(client::DEFAULT_TIMEOUT);
     let mut members = members(&settings, timeout).await?;
     if single && members.iter().all(|member| member.cluster_id.is_empty()) {
-        tokio::time::sleep(HEARD).await;
+        tokio::time::sleep(DISCOVERY_DELAY).await;
         members = self::members(&settings, timeout).await?;
     }
     let cluster_id = cluster_of(&members)?.unwrap_or_else(client::request_id);
@@ -52,7 +52,7 @@ pub async fn run(single: bool, context: &Context) -> Result<(), Failure> {
     if let Err(failure) = remember(&settings, &cluster_id) {
         context.note(&failure.to_string());
     }
-    let done = Answered { cluster_id: &cluster_id, members: names };
+    let done = BootstrapReport { cluster_id: &cluster_id, members: names };
     context.output.one(&done, &cluster_id, || {
         format!(
             "cluster {cluster_id}: {}; bootstrapped, and a leader will be elected within seconds",
@@ -84,7 +84,7 @@ pub async fn accept(context: &Context) -> Result<(), Failure> {
     };
     remember(&settings, cluster_id)?;
     let names = members.iter().map(|member| member.name.as_str()).collect();
-    let done = Answered { cluster_id, members: names };
+    let done = BootstrapReport { cluster_id, members: names };
     context.output.one(&done, cluster_id, || format!("cluster {cluster_id}: {}", done.members.join(", ")))
 }
 

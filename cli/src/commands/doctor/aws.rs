@@ -9,13 +9,13 @@ use aws_sdk_sts::config::ProvideCredentials;
 use millgrid_aws::{Access, CallError, configured_endpoint, root_cause};
 use tokio::time::timeout;
 
-use super::PATIENCE;
+use super::CALL_TIMEOUT;
 use crate::{context::Context, failure::Failure, s3::Location, view::finding::Finding};
 
 const IMDS_VARIABLE: &str = "AWS_EC2_METADATA_SERVICE_ENDPOINT";
 const STS_VARIABLE: &str = "AWS_ENDPOINT_URL_STS";
 const NOT_AWS: &str = "not asked, because the S3 endpoint isn't AWS";
-const NETWORK: &str = "check the network path to AWS: NAT gateway or VPC endpoints, security groups, DNS";
+const NETWORK_HINT: &str = "check the network path to AWS: NAT gateway or VPC endpoints, security groups, DNS";
 
 /// One finding for each of the three. Below `prefix` an object is written, read and deleted.
 pub async fn findings(context: &Context, prefix: Option<Location>) -> [Finding; 3] {
@@ -26,12 +26,13 @@ pub async fn findings(context: &Context, prefix: Option<Location>) -> [Finding; 
         !context.config.dev && configured_endpoint(&shared, "S3").is_none_or(|url| url.contains(".amazonaws.com"));
     let applies = |variable| is_aws || env::var_os(variable).is_some();
     let (metadata, identity, s3) = tokio::join!(
-        timeout(PATIENCE * 3, metadata(applies(IMDS_VARIABLE))),
-        timeout(PATIENCE * 3, identity(applies(STS_VARIABLE))),
-        timeout(PATIENCE * 3, s3(context, prefix.as_ref())),
+        timeout(CALL_TIMEOUT * 3, metadata(applies(IMDS_VARIABLE))),
+        timeout(CALL_TIMEOUT * 3, identity(applies(STS_VARIABLE))),
+        timeout(CALL_TIMEOUT * 3, s3(context, prefix.as_ref())),
     );
-    let silent = |name| Finding::doubtful(name, "no answer", NETWORK);
-    let s3 = s3.unwrap_or_else(|_| prefix.map_or_else(|| silent("S3"), |_| Finding::wrong("S3", "no answer", NETWORK)));
+    let silent = |name| Finding::doubtful(name, "no answer", NETWORK_HINT);
+    let s3 =
+        s3.unwrap_or_else(|_| prefix.map_or_else(|| silent("S3"), |_| Finding::wrong("S3", "no answer", NETWORK_HINT)));
     [metadata.unwrap_or_else(|_| silent("IMDS")), identity.unwrap_or_else(|_| silent("IAM")), s3]
 }
 
@@ -44,7 +45,7 @@ async fn metadata(applies: bool) -> Finding {
         return Finding::good(name, "not asked, since AWS_EC2_METADATA_DISABLED is set");
     }
     let config = ProviderConfig::without_region().with_http_client(millgrid_aws::network());
-    let client = imds::Client::builder().configure(&config).max_attempts(2).operation_timeout(PATIENCE).build();
+    let client = imds::Client::builder().configure(&config).max_attempts(2).operation_timeout(CALL_TIMEOUT).build();
     let is_expected = env::var_os(IMDS_VARIABLE).is_some()
         || fs::read_to_string("/sys/class/dmi/id/sys_vendor").is_ok_and(|vendor| vendor.trim() == "Amazon EC2");
     let instance = match client.get("/latest/meta-data/instance-id").await {
@@ -67,7 +68,8 @@ async fn identity(applies: bool) -> Finding {
     if !applies {
         return Finding::good(name, NOT_AWS);
     }
-    let shared = millgrid_aws::load(Access { attempts: 2, attempt_timeout: Some(PATIENCE), ..Access::default() }).await;
+    let shared =
+        millgrid_aws::load(Access { attempts: 2, attempt_timeout: Some(CALL_TIMEOUT), ..Access::default() }).await;
     if let Some(provider) = shared.credentials_provider()
         && let Err(error) = provider.provide_credentials().await
     {
@@ -83,7 +85,7 @@ async fn identity(applies: bool) -> Finding {
             let advice = "get new credentials, and check this machine's clock";
             Finding::doubtful(name, format!("AWS refuses the credentials: {code:.300}"), advice)
         }
-        Err(error) => Finding::doubtful(name, format!("AWS STS can't be reached: {error}"), NETWORK),
+        Err(error) => Finding::doubtful(name, format!("AWS STS can't be reached: {error}"), NETWORK_HINT),
     }
 }
 

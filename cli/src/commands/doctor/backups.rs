@@ -18,7 +18,7 @@ const NAME: &str = "backups";
 /// Timeout for listing the backups. A coordinator reports an S3 outage within half of it.
 const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 /// An older backup gets a warning, since backups may be turned off.
-const OLD: Duration = Duration::from_secs(3_600);
+const BACKUP_AGE_THRESHOLD: Duration = Duration::from_secs(3_600);
 
 /// The finding about backups; `None` if none is overdue and the caller may not list them.
 pub async fn finding(grid: &client::Grid, status: &ClusterStatus) -> Option<Finding> {
@@ -44,7 +44,7 @@ fn newest(listed: &ListBackupsResponse) -> Finding {
     };
     let age = times::between(made, jiff::Timestamp::now());
     let detail = format!("the newest is {} old", duration::short(age));
-    if age > OLD {
+    if age > BACKUP_AGE_THRESHOLD {
         return Finding::doubtful(
             NAME,
             detail,

@@ -9,14 +9,14 @@ use tokio::{
     time::timeout,
 };
 
-use super::{PATIENCE, ask, host_of};
+use super::{CALL_TIMEOUT, ask, host_of};
 use crate::{context::Context, view::finding::Finding};
 
 /// Connections to a load balancer. By chance they miss one of three coordinators once in 5,000 runs.
 const PROBES: usize = 24;
 /// The longest silence on a connection to the grid: workers send a keep-alive every 3 s, and clients every 2 s. A coordinator
 /// waits 5 s for a handshake.
-const SILENCE: Duration = Duration::from_secs(3);
+const HEARTBEAT_GAP: Duration = Duration::from_secs(3);
 
 /// The check of which coordinators an endpoint leads to; `None` if it is a coordinator's own address.
 pub async fn balancer(settings: &client::Settings, endpoint: &str) -> Option<Finding> {
@@ -47,7 +47,7 @@ pub async fn idle(context: &Context) -> Option<Finding> {
     let urls = context.config.endpoints.iter().filter(|endpoint| !endpoint.starts_with(crate::tunnel::SCHEME));
     let tries = urls.map(|endpoint| async move { Some((lasts(endpoint).await?, endpoint)) });
     let (lasted, endpoint) = join_all(tries).await.into_iter().flatten().min()?;
-    let (name, silence) = ("keep-alive", format!("the {} s between two keep-alives", SILENCE.as_secs()));
+    let (name, silence) = ("keep-alive", format!("the {} s between two keep-alives", HEARTBEAT_GAP.as_secs()));
     if lasted {
         return Some(Finding::good(name, format!("idle connections outlast {silence}")));
     }
@@ -56,10 +56,13 @@ pub async fn idle(context: &Context) -> Option<Finding> {
 }
 
 async fn lasts(endpoint: &str) -> Option<bool> {
-    let mut connection = timeout(PATIENCE, TcpStream::connect(host_of(endpoint)?)).await.ok()?.ok()?;
-    if timeout(SILENCE, connection.read(&mut [0])).await.is_ok() {
+    let mut connection = timeout(CALL_TIMEOUT, TcpStream::connect(host_of(endpoint)?)).await.ok()?.ok()?;
+    if timeout(HEARTBEAT_GAP, connection.read(&mut [0])).await.is_ok() {
         return Some(false);
     }
     // A balancer may forget a connection without a word: the next packet then gets a reset, or no answer.
-    Some(connection.shutdown().await.is_ok() && matches!(timeout(PATIENCE, connection.read(&mut [0])).await, Ok(Ok(_))))
+    Some(
+        connection.shutdown().await.is_ok()
+            && matches!(timeout(CALL_TIMEOUT, connection.read(&mut [0])).await, Ok(Ok(_))),
+    )
 }

@@ -7,16 +7,16 @@ use tokio::time::Instant;
 
 use crate::{
     context,
-    frames::{self, Translator},
+    frames::{self, FrameDecoder},
     tail,
 };
 
 /// Lines of both streams together.
 const LINES: usize = 20;
 /// The lines that are reserved for standard output.
-const LEAST_OF_STDOUT: usize = 5;
+const MIN_STDOUT_LINES: usize = 5;
 /// A log that can't be read by then is left out: the explanation is what was asked for.
-const PATIENCE: Duration = Duration::from_secs(5);
+const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The last lines of the last attempt that failed: standard output, then standard error. None when it wrote nothing,
 /// or when that can't be read now.
@@ -31,12 +31,12 @@ pub async fn tail(explanation: &Explanation, grid: &client::Grid) -> Option<Stri
         attempt: last.number,
         ..ReadLogsRequest::default()
     };
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + LOG_TIMEOUT;
     let grid = grid.until(grid.deadline().map_or(until, |deadline| deadline.min(until)));
     let read = async |stream| Some(tail::read(&grid, &request, stream, LINES).await.ok()?.content);
     let (mut stdout, stderr) = (read(LogStream::Stdout).await?, read(LogStream::Stderr).await?);
     if let Some(function) = frames::function(&context::job(&grid, explanation.job_id).await.ok()?) {
-        let mut frames = Translator::new(&function);
+        let mut frames = FrameDecoder::new(&function);
         stdout = [frames.piece(&stdout), frames.finish()].concat();
     }
     Some(joined(&stdout, &stderr)).filter(|tail| !tail.is_empty())
@@ -45,7 +45,7 @@ pub async fn tail(explanation: &Explanation, grid: &client::Grid) -> Option<Stri
 fn joined(stdout: &[u8], stderr: &[u8]) -> String {
     let (stdout, stderr) = (String::from_utf8_lossy(stdout), String::from_utf8_lossy(stderr));
     let (stdout, stderr): (Vec<&str>, Vec<&str>) = (stdout.lines().collect(), stderr.lines().collect());
-    let of_stdout = stdout.len().min(LINES.saturating_sub(stderr.len()).max(LEAST_OF_STDOUT));
+    let of_stdout = stdout.len().min(LINES.saturating_sub(stderr.len()).max(MIN_STDOUT_LINES));
     let of_stderr = stderr.len().min(LINES - of_stdout);
     [&stdout[stdout.len() - of_stdout..], &stderr[stderr.len() - of_stderr..]].concat().join("\n")
 }

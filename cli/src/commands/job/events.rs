@@ -9,7 +9,7 @@ use crate::{
     context::{self, Context},
     failure::Failure,
     grammar::selector::Selector,
-    output::Part,
+    output::PagedList,
     view::event::{Event, Position},
 };
 
@@ -29,7 +29,7 @@ pub struct Args {
 
 /// Lists the events of a job, oldest first.
 pub async fn run(Args { selector, watch }: Args, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {
-    let part = watch.then(|| Part::endless(context.output)).transpose()?;
+    let part = watch.then(|| PagedList::endless(context.output)).transpose()?;
     let job = context::job(grid, context::job_id(grid, selector.job).await?).await?;
     let sizes = selector.tasks.iter().map(|range| ((range.last - range.first) / range.step.max(1)).saturating_add(1));
     if sizes.reduce(u64::saturating_add).unwrap_or(u64::MAX).min(job.task_count) > MAX_TASKS {

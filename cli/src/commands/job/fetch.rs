@@ -15,8 +15,8 @@ use crate::{
     view::counted,
 };
 
-/// Downloads under way at once.
-const PARALLEL: usize = 8;
+/// The number of concurrent downloads.
+const PARALLEL_DOWNLOADS: usize = 8;
 
 /// Arguments of fetch.
 #[derive(Debug, Clone, clap::Args)]
@@ -48,16 +48,17 @@ pub async fn run(args: Args, grid: &client::Grid, context: &Context) -> Result<u
     let store = context.s3().await;
     let store =
         store.paying_for(downloads.iter().filter(|_| args.requester_pays).map(|(from, ..)| from.bucket.clone()));
-    let all = stream::iter(downloads).map(Ok).try_for_each_concurrent(PARALLEL, async |(from, file, etag)| {
-        let found = store.get(&from, &file).await?;
-        if !etag.is_empty() && found.is_some_and(|found| found.trim_matches('"') != etag) {
-            context.note(&format!(
-                "{from} was overwritten after it was published: `{}` has the newer content",
-                file.display()
-            ));
-        }
-        Ok::<_, Failure>(())
-    });
+    let all =
+        stream::iter(downloads).map(Ok).try_for_each_concurrent(PARALLEL_DOWNLOADS, async |(from, file, etag)| {
+            let found = store.get(&from, &file).await?;
+            if !etag.is_empty() && found.is_some_and(|found| found.trim_matches('"') != etag) {
+                context.note(&format!(
+                    "{from} was overwritten after it was published: `{}` has the newer content",
+                    file.display()
+                ));
+            }
+            Ok::<_, Failure>(())
+        });
     tokio::select! {
         done = all => done?,
         // Dropping the downloads removes their partial files.

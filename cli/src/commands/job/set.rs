@@ -9,7 +9,7 @@ use crate::{
     failure::Failure,
     grammar::numbers,
     submission::build::proto_duration,
-    targets::{Targets, UNENDED},
+    targets::{ACTIVE_STATES, Targets},
 };
 
 /// Arguments of set.
@@ -90,7 +90,7 @@ async fn change(
         context.done(&format!("job {job_id} was changed"));
         Ok(job)
     };
-    targets.choose("change", UNENDED, grid, context).await?.change(context, set).await
+    targets.choose("change", ACTIVE_STATES, grid, context).await?.change(context, set).await
 }
 
 #[cfg(test)]

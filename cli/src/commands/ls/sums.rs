@@ -8,13 +8,13 @@ use crate::{context::Context, failure::Failure, view::cost::Sum};
 
 /// The key by which jobs are grouped.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum By {
+pub enum GroupBy {
     Owner,
     Queue,
     Label(String),
 }
 
-impl By {
+impl GroupBy {
     /// The value of `--by`.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         match (text, text.strip_prefix("label:")) {
@@ -35,7 +35,7 @@ impl By {
 }
 
 /// Shows the sums of all jobs that are selected, the largest first.
-pub async fn run(request: ListJobsRequest, by: &By, context: &Context) -> Result<(), Failure> {
+pub async fn run(request: ListJobsRequest, by: &GroupBy, context: &Context) -> Result<(), Failure> {
     let grid = context.grid()?;
     let mut sums: BTreeMap<Option<String>, Sum> = BTreeMap::new();
     let mut pages = super::pages(grid, request.clone(), super::PAGE, usize::MAX);

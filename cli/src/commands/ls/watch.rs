@@ -12,25 +12,25 @@ use proto::v1::{GetJobRequest, Job, ListJobsRequest};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    board::{self, Board},
+    board::{self, LiveJobList},
     colour,
     failure::Failure,
     globals::Format,
     outcome,
-    output::{Formatter, Part},
+    output::{Formatter, PagedList},
     terminal, view,
 };
 
 /// The interval between redraws of the table.
-const FRAME: Duration = Duration::from_millis(250);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
 /// The interval between checks that the grid answers: a quiet stream looks like one that is being reopened.
-const PROBE: Duration = Duration::from_secs(3);
-/// Most jobs whose last line is remembered.
-const REMEMBERED: usize = 1_000_000;
+const PROBE_INTERVAL: Duration = Duration::from_secs(3);
+/// The number of jobs whose last line is remembered.
+const REMEMBERED_JOBS: usize = 1_000_000;
 
 /// Lists jobs and follows their changes; only a failure or a signal ends it.
 pub async fn run(grid: &client::Grid, filter: ListJobsRequest, limit: usize, output: Formatter) -> Result<(), Failure> {
-    let part = Part::endless(output)?;
+    let part = PagedList::endless(output)?;
     // A grid that is missing at the start is an error; later it is waited for.
     probe(grid).await?;
     if output.format() != Format::Table || terminal::size().is_none() {
@@ -39,7 +39,7 @@ pub async fn run(grid: &client::Grid, filter: ListJobsRequest, limit: usize, out
     let (board, heard) = (RefCell::default(), Cell::new(Instant::now()));
     let probing = async {
         loop {
-            sleep(PROBE).await;
+            sleep(PROBE_INTERVAL).await;
             if probe(grid).await.is_ok() {
                 heard.set(Instant::now());
             }
@@ -57,10 +57,10 @@ async fn probe(grid: &client::Grid) -> Result<(), client::Error> {
 }
 
 /// Draws the table over itself. No mode of the terminal is changed, so any signal may end the process.
-async fn draw(board: &RefCell<Board>, heard: &Cell<Instant>, output: Formatter) -> Result<(), Failure> {
+async fn draw(board: &RefCell<LiveJobList>, heard: &Cell<Instant>, output: Formatter) -> Result<(), Failure> {
     let mut drawn = String::new();
     loop {
-        sleep(FRAME).await;
+        sleep(REDRAW_INTERVAL).await;
         let Some(size) = terminal::size() else { continue };
         let board = board.borrow();
         // The header, the last line and the cursor need a line each.
@@ -87,10 +87,15 @@ async fn draw(board: &RefCell<Board>, heard: &Cell<Instant>, output: Formatter) 
 }
 
 /// Writes the list, then a line for each change of a job that is in it, enters it or leaves it.
-async fn lines(grid: &client::Grid, filter: &ListJobsRequest, limit: usize, mut part: Part) -> Result<(), Failure> {
+async fn lines(
+    grid: &client::Grid,
+    filter: &ListJobsRequest,
+    limit: usize,
+    mut part: PagedList,
+) -> Result<(), Failure> {
     let mut watch = board::watch(grid, filter);
-    let mut written = Written::default();
-    let mut write = |written: &mut Written, jobs: &[Job]| {
+    let mut written = PrintedJobs::default();
+    let mut write = |written: &mut PrintedJobs, jobs: &[Job]| {
         part.add(&jobs.iter().filter(|job| written.is_news(job, filter)).map(view::job::Job::from).collect::<Vec<_>>())
     };
     loop {
@@ -117,15 +122,15 @@ async fn lines(grid: &client::Grid, filter: &ListJobsRequest, limit: usize, mut 
 
 /// For each job in the list: a hash of what was last written of it, and whether it had ended.
 #[derive(Default)]
-struct Written(BTreeMap<u64, (u64, bool)>);
+struct PrintedJobs(BTreeMap<u64, (u64, bool)>);
 
-impl Written {
+impl PrintedJobs {
     /// Whether the job is due a line, which then counts as written.
     fn is_news(&mut self, job: &Job, filter: &ListJobsRequest) -> bool {
         if !board::matches(filter, job) {
             return self.0.remove(&job.id).is_some() || board::concerns(filter, job);
         }
-        if self.0.len() >= REMEMBERED {
+        if self.0.len() >= REMEMBERED_JOBS {
             self.0.pop_first();
         }
         // Watches tell of failures and lists don't.

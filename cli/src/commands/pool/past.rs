@@ -11,9 +11,9 @@ use proto::v1::{GetJobRequest, JobState, ListJobsRequest, ListTasksRequest, Reso
 use crate::{failure::Failure, view::times};
 
 /// The most jobs that are read, newest first.
-const JOBS: usize = 10_000;
+const REPLAYED_JOBS: usize = 10_000;
 /// Jobs that are asked for at one time.
-const AT_ONCE: usize = 16;
+const PARALLEL_CALLS: usize = 16;
 /// The default cpu request of a task.
 const ONE_CPU_MILLI: u64 = 1_000;
 
@@ -26,11 +26,11 @@ pub async fn trace(grid: &Grid, since: Duration) -> Result<Trace, Failure> {
         created_after: Some(begin.into()),
         ..ListJobsRequest::default()
     };
-    let jobs = grid.jobs().list_up_to(request, Some(JOBS)).await?;
+    let jobs = grid.jobs().list_up_to(request, Some(REPLAYED_JOBS)).await?;
     let begin = jobs.iter().filter_map(|job| times::moment(job.create_time)).min().unwrap_or_default();
     let numbers: Vec<u64> = jobs.iter().map(|job| job.id).collect();
     let read = numbers.into_iter().map(|number| one(grid, number, begin));
-    let jobs: Vec<Option<Job>> = stream::iter(read).buffered(AT_ONCE).try_collect().await?;
+    let jobs: Vec<Option<Job>> = stream::iter(read).buffered(PARALLEL_CALLS).try_collect().await?;
     let jobs: Vec<Job> = jobs.into_iter().flatten().collect();
     if jobs.is_empty() {
         return Err(Failure::not_found("no job submitted in that period has run and finished")

@@ -17,10 +17,10 @@ use crate::{
 };
 
 /// The default memory of a machine, large enough for any task.
-const ENOUGH_MIB: u64 = u32::MAX as u64;
-const MAX: u32 = 50;
-const CPU_MILLI: u64 = 4_000;
-const BOOT: Duration = Duration::from_secs(60);
+const DEFAULT_MEMORY_MIB: u64 = u32::MAX as u64;
+const DEFAULT_MAX_MACHINES: u32 = 50;
+const DEFAULT_CPU_MILLI: u64 = 4_000;
+const DEFAULT_BOOT_TIME: Duration = Duration::from_secs(60);
 
 /// Arguments of pool simulate.
 #[derive(Debug, Clone, clap::Args)]
@@ -154,10 +154,10 @@ fn show(context: &Context, outcomes: &[Outcome], price: Option<f64>) -> Result<(
 
 fn terms(args: &Args, pool: Option<&v1::Pool>, trace: &Trace) -> Result<Terms, Failure> {
     let of_pool = pool.and_then(|pool| pool.groups.iter().find_map(|group| group.machine)).unwrap_or_default();
-    let widest = trace.jobs().iter().map(|job| job.cpu_milli).fold(CPU_MILLI, u64::max);
+    let widest = trace.jobs().iter().map(|job| job.cpu_milli).fold(DEFAULT_CPU_MILLI, u64::max);
     let cpu_milli = args.cpus.or(Some(of_pool.cpu_milli).filter(|cpus| *cpus > 0)).unwrap_or(widest);
-    let memory_mib = args.mem.or(Some(of_pool.memory_mib).filter(|memory| *memory > 0)).unwrap_or(ENOUGH_MIB);
-    let max = args.max.or(pool.map(|pool| pool.max).filter(|max| *max > 0)).unwrap_or(MAX);
+    let memory_mib = args.mem.or(Some(of_pool.memory_mib).filter(|memory| *memory > 0)).unwrap_or(DEFAULT_MEMORY_MIB);
+    let max = args.max.or(pool.map(|pool| pool.max).filter(|max| *max > 0)).unwrap_or(DEFAULT_MAX_MACHINES);
     let min = args.min.or(pool.map(|pool| pool.min)).unwrap_or_default();
     if min > max {
         return Err(Failure::usage("min", format!("the minimum of {min} machines exceeds the maximum of {max}"))
@@ -175,7 +175,7 @@ fn terms(args: &Args, pool: Option<&v1::Pool>, trace: &Trace) -> Result<Terms, F
         min,
         max,
         idle_ms: args.idle.map_or(span(|pool| pool.idle.filter(|_| !pool.auto_idle)), Idle::time).map(ms),
-        boot_ms: ms(args.boot.or(span(|pool| pool.boot)).unwrap_or(BOOT)),
+        boot_ms: ms(args.boot.or(span(|pool| pool.boot)).unwrap_or(DEFAULT_BOOT_TIME)),
         backlog_ms: args.backlog.or(span(|pool| pool.backlog)).map(ms),
         machine: Capacity { cpu_milli, memory_mib, ..Capacity::default() },
         spot_loss: args.spot_loss.unwrap_or_default(),

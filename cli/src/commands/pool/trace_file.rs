@@ -13,7 +13,7 @@ use crate::{
     context::Context,
     failure::Failure,
     grammar::slurm,
-    sheet::{Form, Origin, Sheet},
+    sheet::{FormatOptions, Origin, Sheet},
     text,
 };
 
@@ -57,7 +57,7 @@ fn parse(origin: &Origin, bytes: Vec<u8>) -> Result<(Trace, Vec<String>), Failur
     }
     let wanted = [&COLUMNS[..], &SACCT].concat();
     let content: Box<dyn Read> = Box::new(Cursor::new(bytes));
-    let mut sheet = Sheet::open(origin.clone(), content, Form::default(), &wanted)?;
+    let mut sheet = Sheet::open(origin.clone(), content, FormatOptions::default(), &wanted)?;
     let columns = sheet.columns.clone();
     let position = |name: &str| columns.iter().position(|column| column.as_deref() == Some(name));
     let is_sacct = position("Submit").is_some() && position(COLUMNS[0]).is_none();

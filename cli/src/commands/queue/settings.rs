@@ -44,7 +44,7 @@ pub struct Settings {
     guarantee_gpus: Option<u64>,
     /// How tasks are placed on workers [new queues: spread]
     #[arg(long, value_enum, value_name = "WHERE")]
-    placement: Option<Where>,
+    placement: Option<PlacementChoice>,
     /// Queues of a higher tier are served first, and may evict tasks of preemptible queues; -1000 to 1000 [new queues: 0]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(-1_000..=1_000), allow_hyphen_values = true)]
     tier: Option<i32>,
@@ -62,7 +62,7 @@ pub struct Settings {
     max_grace: Option<Duration>,
     /// How long this queue's jobs wait before they evict others; `auto` waits only while a pool can grow for them, for two boot times [new queues: auto]
     #[arg(long, value_name = "TIME", value_parser = wait, allow_hyphen_values = true)]
-    preempt_after: Option<Wait>,
+    preempt_after: Option<PreemptAfter>,
     /// How long room that is reserved for this queue's jobs stands idle beside a task without a time limit; at most 365d [new queues: 15m]
     #[arg(long, value_name = "TIME", value_parser = numbers::span, allow_hyphen_values = true)]
     patience: Option<Duration>,
@@ -70,16 +70,18 @@ pub struct Settings {
 
 /// The value of `--preempt-after`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Wait {
+enum PreemptAfter {
     Auto,
     Fixed(Duration),
 }
 
-fn wait(text: &str) -> Result<Wait, Malformed> {
+fn wait(text: &str) -> Result<PreemptAfter, Malformed> {
     if text == "auto" {
-        return Ok(Wait::Auto);
+        return Ok(PreemptAfter::Auto);
     }
-    numbers::span(text).map(Wait::Fixed).map_err(|_| Malformed::new("expected `auto`, `0` or a time, e.g. `10m`"))
+    numbers::span(text)
+        .map(PreemptAfter::Fixed)
+        .map_err(|_| Malformed::new("expected `auto`, `0` or a time, e.g. `10m`"))
 }
 
 /// What one owner may have in a queue; what isn't named stays as it is.
@@ -122,7 +124,7 @@ impl Quota {
 
 /// The placements, as words.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum Where {
+enum PlacementChoice {
     /// Use the worker with the most free capacity, to balance load.
     Spread,
     /// Use the worker with the least free capacity, to free whole workers.
@@ -133,8 +135,8 @@ impl Settings {
     /// The queue settings that were given, as a message of the API.
     pub fn message(&self) -> QueueSettings {
         let placement = self.placement.map(|placement| match placement {
-            Where::Spread => Placement::Spread,
-            Where::Pack => Placement::Pack,
+            PlacementChoice::Spread => Placement::Spread,
+            PlacementChoice::Pack => Placement::Pack,
         });
         QueueSettings {
             weight: self.weight,
@@ -154,10 +156,10 @@ impl Settings {
             max_grace: self.max_grace.map(proto_duration),
             patience: self.patience.map(proto_duration),
             preempt_after: match self.preempt_after {
-                Some(Wait::Fixed(time)) => Some(proto_duration(time)),
-                Some(Wait::Auto) | None => None,
+                Some(PreemptAfter::Fixed(time)) => Some(proto_duration(time)),
+                Some(PreemptAfter::Auto) | None => None,
             },
-            auto_preempt_after: self.preempt_after == Some(Wait::Auto),
+            auto_preempt_after: self.preempt_after == Some(PreemptAfter::Auto),
             ..QueueSettings::default()
         }
     }

@@ -15,7 +15,7 @@ use proto::{
     v1::{ExecExit, ExecSignal, ExecTaskRequest, ExecWrite, exec_task_request::Step},
 };
 
-use super::{Remote, local};
+use super::{RemoteCommand, local};
 use crate::{
     context::{Context, DevGrid},
     failure::Failure,
@@ -30,10 +30,11 @@ const USAGE: &str = "Usage: millgrid-rsh [-n] HOST WORDS...
 Runs `sh -c \"WORDS\"` on a node of this multi-node job. HOST is one of MILLGRID_NODE_ADDRESSES, or `node-RANK`.
 With -n the command gets no standard input. Other options are ignored.";
 /// The exit code for the agent's own failures, as with `ssh`.
-const FAILED: u8 = 255;
+const FAILURE_EXIT_CODE: u8 = 255;
 /// The options of `ssh` that take a value and are common in launchers.
-const WITH_VALUE: [&str; 5] = ["-o", "-p", "-l", "-i", "-F"];
-const FORWARDED: [i32; 10] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGALRM, SIGXCPU, SIGURG, SIGCONT];
+const SSH_VALUE_OPTIONS: [&str; 5] = ["-o", "-p", "-l", "-i", "-F"];
+const FORWARDED_SIGNALS: [i32; 10] =
+    [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGALRM, SIGXCPU, SIGURG, SIGCONT];
 
 /// Runs the launch agent if this program was called by its name.
 pub fn called(arguments: &[OsString], dev_grid: DevGrid) -> Option<ExitCode> {
@@ -48,7 +49,7 @@ pub fn called(arguments: &[OsString], dev_grid: DevGrid) -> Option<ExitCode> {
             (_, "") => tell!("{NAME}: {failure}"),
             (_, hint) => tell!("{NAME}: {failure}; {hint}"),
         }
-        FAILED
+        FAILURE_EXIT_CODE
     })))
 }
 
@@ -66,7 +67,7 @@ impl Call {
         while let Some(word) = words.next_if(|word| host.is_none() || word.as_encoded_bytes().starts_with(b"-")) {
             match &*word.to_string_lossy() {
                 "-n" => takes_input = false,
-                option if WITH_VALUE.contains(&option) => _ = words.next(),
+                option if SSH_VALUE_OPTIONS.contains(&option) => _ = words.next(),
                 option if option.starts_with('-') => {}
                 name => host = Some(name.to_owned()),
             }
@@ -89,13 +90,13 @@ impl Call {
         let globals = Globals { endpoint: Some(variable(ENDPOINT_VARIABLE)?), ..Globals::default() };
         let context = Context::new(globals, dev_grid)?;
         // The job's processes outlast an outage of the coordinators, and so must their connections.
-        let mut remote = Remote { grid: context.patient_grid()?, request, has_terminal: false };
-        let mut signals = Signals::new(&FORWARDED).map_err(local)?;
+        let mut remote = RemoteCommand { grid: context.patient_grid()?, request, has_terminal: false };
+        let mut signals = Signals::new(&FORWARDED_SIGNALS).map_err(local)?;
         let ended = self.attend(&mut remote, &mut signals).await;
         remote.close(ended, &context).await
     }
 
-    async fn attend(self, remote: &mut Remote, signals: &mut Signals) -> Result<ExecExit, Failure> {
+    async fn attend(self, remote: &mut RemoteCommand, signals: &mut Signals) -> Result<ExecExit, Failure> {
         let fatal = async {
             loop {
                 match signals.any().await {
@@ -124,7 +125,7 @@ impl Call {
     }
 }
 
-async fn forward(signals: &mut Signals, remote: &Remote) -> Result<Infallible, Failure> {
+async fn forward(signals: &mut Signals, remote: &RemoteCommand) -> Result<Infallible, Failure> {
     let mut number = 0;
     loop {
         number += 1;

@@ -9,23 +9,23 @@ use ratatui::{
     widgets::{self, Block, Borders, Cell, Paragraph, Row},
 };
 
-use super::model::{Model, Opened, Tab};
+use super::model::{Model, OpenedJob, Tab};
 use crate::{
-    board::Board,
+    board::LiveJobList,
     grammar::words::Word,
     table::{GAP, Table},
     terminal,
     view::{job, review},
 };
 
-/// From this width on queues, workers and pools stand beside the jobs, in so many columns.
-const WIDE: u16 = 170;
-const SIDE: u16 = 84;
+/// The width from which queues, workers and pools are shown in a sidebar.
+const WIDE_LAYOUT_COLUMNS: u16 = 170;
+const SIDEBAR_COLUMNS: u16 = 84;
 /// Groups of failures above the tasks of a job.
-const FAILURES: usize = 4;
+const SHOWN_FAILURE_GROUPS: usize = 4;
 
 /// Draws everything.
-pub fn screen(frame: &mut Frame, model: &Model, board: &Board, coloured: bool) {
+pub fn screen(frame: &mut Frame, model: &Model, board: &LiveJobList, coloured: bool) {
     let [head, body, foot] =
         Layout::vertical([Constraint::Length(1), Constraint::Fill(1), Constraint::Length(1)]).areas(frame.area());
     let tabs = Tab::ALL.map(|tab| {
@@ -35,7 +35,7 @@ pub fn screen(frame: &mut Frame, model: &Model, board: &Board, coloured: bool) {
     frame.render_widget(Line::from_iter(tabs.into_iter().chain([format!("  {}", model.summary).into()])), head);
     let mut panes = Panes { frame, model, board, coloured };
     let keys = match model.opened {
-        Some(Opened { job_id, log: Some(index), .. }) => {
+        Some(OpenedJob { job_id, log: Some(index), .. }) => {
             panes.log(body, &format!("Log of {job_id}.{index}"));
             "arrows scroll   End follow   Esc back   q quit"
         }
@@ -63,15 +63,15 @@ fn line(text: &str) -> Line<'static> {
 struct Panes<'a, 'f> {
     frame: &'a mut Frame<'f>,
     model: &'a Model,
-    board: &'a Board,
+    board: &'a LiveJobList,
     coloured: bool,
 }
 
 impl Panes<'_, '_> {
     fn overview(&mut self, mut area: Rect) {
-        if area.width >= WIDE {
+        if area.width >= WIDE_LAYOUT_COLUMNS {
             let [jobs, side] =
-                Layout::horizontal([Constraint::Fill(1), Constraint::Length(SIDE)]).spacing(3).areas(area);
+                Layout::horizontal([Constraint::Fill(1), Constraint::Length(SIDEBAR_COLUMNS)]).spacing(3).areas(area);
             let parts: [Rect; 3] = Layout::vertical([2, 3, 2].map(Constraint::Fill)).areas(side);
             for (tab, part) in [Tab::Queues, Tab::Workers, Tab::Pools].into_iter().zip(parts) {
                 self.table(part, tab.name(), self.model.table_of(tab, self.board), None);
@@ -81,7 +81,7 @@ impl Panes<'_, '_> {
         self.list(area, &self.model.title_of(Tab::Jobs, self.board));
     }
 
-    fn job(&mut self, area: Rect, opened: Opened) {
+    fn job(&mut self, area: Rect, opened: OpenedJob) {
         let Some(job) = &self.model.job else {
             self.heading(area, &format!("job {}", opened.job_id));
             return;
@@ -90,7 +90,7 @@ impl Panes<'_, '_> {
         let mut lines = vec![review::progress(job, 40)];
         let facts = job::facts(job).into_iter().filter(|(name, _)| ["tasks", "needs"].contains(name));
         lines.extend(facts.map(|(name, value)| format!("{name} {value}")));
-        lines.extend(review::largest_first(job).into_iter().take(FAILURES).map(review::failure));
+        lines.extend(review::largest_first(job).into_iter().take(SHOWN_FAILURE_GROUPS).map(review::failure));
         let [above, below] =
             Layout::vertical([Constraint::Length(lines.len() as u16), Constraint::Fill(1)]).areas(area);
         self.frame.render_widget(Paragraph::new(lines.iter().map(|text| line(text)).collect::<Vec<_>>()), above);

@@ -6,18 +6,18 @@ use client::{Error, Grid};
 use proto::v1::{GetJobRequest, JobState, ListJobsRequest, ListPoolsRequest, ListTasksRequest, ReadLogsRequest};
 use tokio::time::sleep;
 
-use super::model::{Model, Opened};
-use crate::board::{self, Board};
+use super::model::{Model, OpenedJob};
+use crate::board::{self, LiveJobList};
 
 /// Jobs in the list.
-pub const JOBS: usize = 200;
+pub const LISTED_JOBS: usize = 200;
 /// Tasks in the list of a job, and the calls that may be made to find them.
-const TASKS: usize = 500;
+const LISTED_TASKS: usize = 500;
 const TASK_PAGES: usize = 50;
 /// A log is read from so many bytes before the end of each stream.
 const LOG_BYTES: i64 = 64 << 10;
 /// The polling interval.
-const PAUSE: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Everyone's jobs that the caller may see.
 pub fn filter(active_only: bool) -> ListJobsRequest {
@@ -26,14 +26,14 @@ pub fn filter(active_only: bool) -> ListJobsRequest {
 }
 
 /// Follows the jobs.
-pub async fn jobs(grid: &Grid, active_only: bool, board: &RefCell<Board>) -> Result<Infallible, Error> {
-    board::follow(grid, &filter(active_only), JOBS, board).await
+pub async fn jobs(grid: &Grid, active_only: bool, board: &RefCell<LiveJobList>) -> Result<Infallible, Error> {
+    board::follow(grid, &filter(active_only), LISTED_JOBS, board).await
 }
 
 /// Follows queues, workers and pools through any outage, until the grid refuses.
 pub async fn grid(grid: &Grid, model: &RefCell<Model>) -> Result<Infallible, Error> {
     loop {
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
         match read_grid(grid, model).await {
             Err(error) if !board::is_outage(&error) => return Err(error),
             _ => {}
@@ -50,33 +50,33 @@ pub async fn read_grid(grid: &Grid, model: &RefCell<Model>) -> Result<(), Error>
 }
 
 /// Follows what the user has opened. A refusal is shown, and ends nothing.
-pub async fn opened(grid: &Grid, opened: Option<Opened>, model: &RefCell<Model>) -> Infallible {
+pub async fn opened(grid: &Grid, opened: Option<OpenedJob>, model: &RefCell<Model>) -> Infallible {
     let report = |result: Result<(), Error>| {
         let mut model = model.borrow_mut();
         (model.refusal, model.changed) = (result.err().map(|error| error.to_string()), true);
     };
     match opened {
-        Some(Opened { job_id, log: Some(index), .. }) => report(follow_log(grid, job_id, index, model).await),
+        Some(OpenedJob { job_id, log: Some(index), .. }) => report(follow_log(grid, job_id, index, model).await),
         Some(opened) => loop {
             report(read_job(grid, opened, model).await);
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         },
         None => {}
     }
     std::future::pending().await
 }
 
-async fn read_job(grid: &Grid, Opened { job_id, only, .. }: Opened, model: &RefCell<Model>) -> Result<(), Error> {
+async fn read_job(grid: &Grid, OpenedJob { job_id, only, .. }: OpenedJob, model: &RefCell<Model>) -> Result<(), Error> {
     let job = grid.jobs().get(GetJobRequest { job_id, last: false }).await?;
     let mut request =
         ListTasksRequest { job_id, states: only.into_iter().map(i32::from).collect(), ..Default::default() };
     let mut tasks = Vec::new();
     for _ in 0..TASK_PAGES {
-        request.page_size = (TASKS - tasks.len()) as u32;
+        request.page_size = (LISTED_TASKS - tasks.len()) as u32;
         let page = grid.jobs().list_tasks(request.clone()).await?;
         tasks.extend(page.tasks);
         request.page_token = page.next_page_token;
-        if tasks.len() >= TASKS || request.page_token.is_empty() {
+        if tasks.len() >= LISTED_TASKS || request.page_token.is_empty() {
             break;
         }
     }

@@ -8,14 +8,14 @@ use tokio::time::Instant;
 
 use super::log::{self, Log};
 use crate::{
-    board::Board,
+    board::LiveJobList,
     grammar::selector::Selector,
     table::Table,
     view::{self, review, worker::cpus},
 };
 
 /// Columns that one key moves a log sideways.
-const SIDEWAYS: u16 = 20;
+const SCROLL_COLUMNS: u16 = 20;
 
 /// One of the four lists.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -39,7 +39,7 @@ impl Tab {
 
 /// A job whose tasks are shown, or the log of one of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Opened {
+pub struct OpenedJob {
     pub job_id: u64,
     /// Only tasks in this state.
     pub only: Option<v1::TaskState>,
@@ -47,11 +47,11 @@ pub struct Opened {
     pub log: Option<u64>,
 }
 
-/// Everything on the screen but the list of jobs, which is a [`Board`].
+/// Everything on the screen but the list of jobs, which is a [`LiveJobList`].
 #[derive(Debug, Default)]
 pub struct Model {
     pub tab: Tab,
-    pub opened: Option<Opened>,
+    pub opened: Option<OpenedJob>,
     /// Jobs that have ended are left out.
     pub active_only: bool,
     /// The first cell of the selected row, so that the selection stays with its row when others come and go.
@@ -102,7 +102,7 @@ impl Model {
     }
 
     /// The heading of a list.
-    pub fn title_of(&self, tab: Tab, board: &Board) -> String {
+    pub fn title_of(&self, tab: Tab, board: &LiveJobList) -> String {
         match (tab, if self.active_only { "Active jobs" } else { "Jobs" }) {
             (Tab::Jobs, jobs) if board.more => format!("{jobs}: the newest {}", board.jobs().count()),
             (Tab::Jobs, jobs) => jobs.to_owned(),
@@ -111,7 +111,7 @@ impl Model {
     }
 
     /// One of the lists.
-    pub fn table_of(&self, tab: Tab, board: &Board) -> Table {
+    pub fn table_of(&self, tab: Tab, board: &LiveJobList) -> Table {
         match tab {
             Tab::Jobs => {
                 let mut table = Table::of(board.jobs().map(view::job::Job::from));
@@ -126,14 +126,14 @@ impl Model {
     }
 
     /// The list that keys move in, and the position of its selected row.
-    pub fn list(&self, board: &Board) -> (Table, usize) {
+    pub fn list(&self, board: &LiveJobList) -> (Table, usize) {
         let table = if self.opened.is_some() { self.tasks.clone() } else { self.table_of(self.tab, board) };
         let position = table.rows.iter().position(|row| row[0] == self.selected).unwrap_or_default();
         (table, position)
     }
 
     /// Obeys a key.
-    pub fn press(&mut self, key: KeyCode, board: &Board) {
+    pub fn press(&mut self, key: KeyCode, board: &LiveJobList) {
         let page = self.page.get().max(1) as isize;
         match (key, self.opened) {
             (KeyCode::Char(digit @ '1'..='4'), _) => self.turn_to(digit as usize - '1' as usize),
@@ -145,20 +145,20 @@ impl Model {
             (KeyCode::PageDown, _) => self.step(page, board),
             (KeyCode::Home | KeyCode::Char('g'), _) => self.step(-isize::MAX, board),
             (KeyCode::End | KeyCode::Char('G'), _) => self.step(isize::MAX, board),
-            (KeyCode::Left, _) => self.log.left = self.log.left.saturating_sub(SIDEWAYS),
-            (KeyCode::Right, _) => self.log.left = (self.log.left + SIDEWAYS).min(log::LINE_BYTES as u16),
+            (KeyCode::Left, _) => self.log.left = self.log.left.saturating_sub(SCROLL_COLUMNS),
+            (KeyCode::Right, _) => self.log.left = (self.log.left + SCROLL_COLUMNS).min(log::LINE_BYTES as u16),
             (KeyCode::Char('a'), None) if self.tab == Tab::Jobs => self.active_only = !self.active_only,
-            (KeyCode::Char(letter @ ('f' | 'r')), Some(opened @ Opened { log: None, .. })) => {
+            (KeyCode::Char(letter @ ('f' | 'r')), Some(opened @ OpenedJob { log: None, .. })) => {
                 let state = if letter == 'f' { v1::TaskState::Failed } else { v1::TaskState::Running };
                 self.tasks = Table::default();
-                self.open(Some(Opened { only: (opened.only != Some(state)).then_some(state), ..opened }));
+                self.open(Some(OpenedJob { only: (opened.only != Some(state)).then_some(state), ..opened }));
             }
-            (KeyCode::Enter, None | Some(Opened { log: None, .. })) if self.tab == Tab::Jobs => self.enter(board),
-            (KeyCode::Esc | KeyCode::Backspace, Some(Opened { job_id, log: None, .. })) => {
+            (KeyCode::Enter, None | Some(OpenedJob { log: None, .. })) if self.tab == Tab::Jobs => self.enter(board),
+            (KeyCode::Esc | KeyCode::Backspace, Some(OpenedJob { job_id, log: None, .. })) => {
                 self.selected = job_id.to_string();
                 self.open(None);
             }
-            (KeyCode::Esc | KeyCode::Backspace, Some(opened)) => self.open(Some(Opened { log: None, ..opened })),
+            (KeyCode::Esc | KeyCode::Backspace, Some(opened)) => self.open(Some(OpenedJob { log: None, ..opened })),
             _ => {}
         }
     }
@@ -169,7 +169,7 @@ impl Model {
         self.open(None);
     }
 
-    fn step(&mut self, down: isize, board: &Board) {
+    fn step(&mut self, down: isize, board: &LiveJobList) {
         if self.opened.is_some_and(|opened| opened.log.is_some()) {
             let most = self.log.lines().len().saturating_sub(self.page.get());
             self.log.back = self.log.back.min(most).saturating_add_signed(-down).min(most);
@@ -181,18 +181,18 @@ impl Model {
         }
     }
 
-    fn enter(&mut self, board: &Board) {
+    fn enter(&mut self, board: &LiveJobList) {
         let (table, position) = self.list(board);
         let Some(name) = table.rows.get(position).map(|row| &row[0]) else { return };
         self.open(match self.opened {
-            None => name.parse().ok().map(|job_id| Opened { job_id, only: None, log: None }),
+            None => name.parse().ok().map(|job_id| OpenedJob { job_id, only: None, log: None }),
             Some(opened) => {
-                Some(Opened { log: name.parse::<Selector>().ok().and_then(|task| task.single()), ..opened })
+                Some(OpenedJob { log: name.parse::<Selector>().ok().and_then(|task| task.single()), ..opened })
             }
         });
     }
 
-    fn open(&mut self, opened: Option<Opened>) {
+    fn open(&mut self, opened: Option<OpenedJob>) {
         (self.opened, self.refusal, self.log) = (opened, None, Log::default());
         if opened.is_none() {
             (self.job, self.tasks, self.more_tasks) = (None, Table::default(), false);

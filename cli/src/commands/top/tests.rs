@@ -6,7 +6,7 @@ use super::{
     log::{self, Log},
     model::Model,
 };
-use crate::{board::Board, view::examples};
+use crate::{board::LiveJobList, view::examples};
 
 fn piece(data: &[u8]) -> client::Piece {
     client::Piece {
@@ -19,14 +19,14 @@ fn piece(data: &[u8]) -> client::Piece {
     }
 }
 
-fn see(board: &mut Board, job: Job) {
-    board.apply(vec![job], &feeds::filter(false), feeds::JOBS);
+fn see(board: &mut LiveJobList, job: Job) {
+    board.apply(vec![job], &feeds::filter(false), feeds::LISTED_JOBS);
 }
 
 /// The screens on the way from the jobs to the log of a failed task, back to its retry, and to the workers.
 fn tour(columns: u16, lines: u16) -> Vec<String> {
-    let (mut model, mut board, mut screens) = (Model::default(), Board::default(), Vec::new());
-    let mut look = |model: &mut Model, board: &Board, then: &[KeyCode]| {
+    let (mut model, mut board, mut screens) = (Model::default(), LiveJobList::default(), Vec::new());
+    let mut look = |model: &mut Model, board: &LiveJobList, then: &[KeyCode]| {
         let mut terminal = Terminal::new(TestBackend::new(columns, lines)).unwrap();
         terminal.draw(|frame| draw::screen(frame, model, board, true)).unwrap();
         let rows = terminal.backend().buffer().content.chunks(columns.into());
@@ -75,7 +75,7 @@ fn no_terminal_is_too_small() {
 
 #[test]
 fn the_selection_stays_with_its_job_when_newer_ones_come() {
-    let (mut model, mut board) = (Model::default(), Board::default());
+    let (mut model, mut board) = (Model::default(), LiveJobList::default());
     (1..=3).for_each(|id| see(&mut board, Job { id, ..examples::failed_array() }));
     model.press(KeyCode::Down, &board);
     see(&mut board, examples::failed_array());

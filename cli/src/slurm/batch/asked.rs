@@ -5,25 +5,25 @@ use proto::template;
 use super::super::{
     environment::Export,
     step,
-    wrapper::{REQUEUE_CODE, Surroundings},
+    wrapper::{REQUEUE_CODE, ScriptSetup},
 };
 use crate::{
     failure::Failure,
-    getopt::Given,
+    getopt::ParsedArgs,
     grammar::{needs::DEFAULT_CPU_MILLI, pairs::Variable, retrying::slurm},
     submission::{
         options::Options,
-        sbatch::{Invalid, Placement, Request, read, variables},
+        sbatch::{OptionError, Placement, Request, read, variables},
     },
 };
 
 /// A job as it was asked for.
 #[derive(Debug)]
-pub struct Asked {
+pub struct BatchRequest {
     /// The equivalent Millgrid options.
     pub options: Options,
     /// The script's directory, redirections and signals.
-    pub surroundings: Surroundings,
+    pub surroundings: ScriptSetup,
     /// The submitter's environment variables that the job inherits.
     pub export: Export,
     /// The number of processes on all nodes.
@@ -41,9 +41,9 @@ pub enum Streams {
     Mirrored,
 }
 
-impl Asked {
+impl BatchRequest {
     /// Deals with every option that has a meaning here. `name` is the script's.
-    pub fn new(given: &mut Given, name: &str, streams: Streams) -> Result<Self, Failure> {
+    pub fn new(given: &mut ParsedArgs, name: &str, streams: Streams) -> Result<Self, Failure> {
         let here = std::env::current_dir()
             .map_err(|error| Failure::local(format!("there is no current directory: {error}")))?;
         let directory = given.take("chdir").map_or(here.clone(), |directory| here.join(directory));
@@ -51,7 +51,7 @@ impl Asked {
             .into_os_string()
             .into_string()
             .map_err(|path| Failure::local(format!("the path {path:?} is not UTF-8 text")))?;
-        let Request { mut options, shape, placement } = Request::take(given).map_err(Invalid::into_failure)?;
+        let Request { mut options, shape, placement } = Request::take(given).map_err(OptionError::into_failure)?;
         let shape = shape.fit(&mut options.nodes);
         let placement = Placement { needs_partition: true, shape, ..placement };
         options.name.get_or_insert_with(|| template::literal(name).into_owned());
@@ -59,7 +59,7 @@ impl Asked {
         options.mem = options.mem.or(scaled);
         options.env = variables::surroundings(&options, &shape, &directory);
         let (surroundings, warning) = surroundings(given, &options, directory, streams)?;
-        let export = read(given, "export", Export::parse).map_err(Invalid::into_failure)?.unwrap_or_default();
+        let export = read(given, "export", Export::parse).map_err(OptionError::into_failure)?.unwrap_or_default();
         if surroundings.requeue {
             options.requeue_exit = Some(REQUEUE_CODE);
         }
@@ -75,11 +75,11 @@ impl Asked {
 
 /// The script's surroundings, and the signal that steps are to get before the time limit.
 fn surroundings(
-    given: &mut Given,
+    given: &mut ParsedArgs,
     options: &Options,
     directory: String,
     streams: Streams,
-) -> Result<(Surroundings, Option<String>), Failure> {
+) -> Result<(ScriptSetup, Option<String>), Failure> {
     let file = |name: Option<String>| {
         name.map(|name| if name.starts_with('/') { name } else { format!("{directory}/{name}") })
     };
@@ -96,7 +96,7 @@ fn surroundings(
         Some("append" | "a") => true,
         Some(other) => return Err(Failure::usage("", format!("Invalid --open-mode specification: {other}"))),
     };
-    let signal = read(given, "signal", slurm::signal).map_err(Invalid::into_failure)?;
+    let signal = read(given, "signal", slurm::signal).map_err(OptionError::into_failure)?;
     // `--signal` implies `--requeue`: a warned script typically saves its work and asks to be restarted.
     let requeue = (given.flag("requeue") | signal.is_some()) && !options.at_most_once;
     let (warning, steps) = match signal {
@@ -104,5 +104,5 @@ fn surroundings(
         Some(signal) => (None, Some(format!("{}@{}", signal.name, signal.seconds))),
         None => (None, None),
     };
-    Ok((Surroundings { directory, output, error, input, append, warning, requeue }, steps))
+    Ok((ScriptSetup { directory, output, error, input, append, warning, requeue }, steps))
 }

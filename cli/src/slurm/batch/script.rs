@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::super::wrapper;
-use crate::{failure::Failure, files, getopt::Given};
+use crate::{failure::Failure, files, getopt::ParsedArgs};
 
 /// A script, and the default name of its job.
 #[derive(Debug)]
@@ -17,7 +17,7 @@ pub struct Script {
 }
 
 /// Reads the script from `--wrap`, a file or standard input.
-pub fn read(given: &mut Given) -> Result<Script, Failure> {
+pub fn read(given: &mut ParsedArgs) -> Result<Script, Failure> {
     let mut words = std::mem::take(&mut given.words).into_iter();
     if let Some(command) = given.take("wrap") {
         if words.next().is_some() {

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 
 use super::super::{
-    columns::{self, Column, Manner, value},
+    columns::{self, Column, ColumnStyle, value},
     layout::{self, Field},
     listing::{self, Filter, Line, Part},
     nodes, queue,
@@ -27,11 +27,11 @@ pub async fn run(words: &[String], one_line: bool, context: &Context) -> Result<
             Ok(0)
         }
         "config" => {
-            let now = columns::time(Some(Timestamp::now()), Manner::Queue);
+            let now = columns::time(Some(Timestamp::now()), ColumnStyle::Queue);
             output::line(&format!("Configuration data as of {now}"))?;
             output::line(&format!("ClusterName             = {}", "millgrid"))?;
             output::line(&format!("MaxArraySize            = {}", proto::ranges::MAX_ARRAY_TASKS))?;
-            output::line(&format!("MinJobAge               = {} sec", queue::KEPT.as_secs()))?;
+            output::line(&format!("MinJobAge               = {} sec", queue::ENDED_JOB_WINDOW.as_secs()))?;
             output::line(&format!("SLURM_VERSION           = {}", "22.05.8"))?;
             Ok(0)
         }
@@ -50,7 +50,7 @@ async fn jobs(name: Option<&str>, one_line: bool, context: &Context) -> Result<u
         users: Vec::new(),
         names: Vec::new(),
         partitions: Vec::new(),
-        ended_since: now.checked_sub(queue::KEPT).unwrap_or(now),
+        ended_since: now.checked_sub(queue::ENDED_JOB_WINDOW).unwrap_or(now),
         spread: false,
         reasons: true,
     };
@@ -72,7 +72,7 @@ fn record(text: &str) -> Result<(), Failure> {
 
 /// A job as Slurm shows it, without the fields that have no counterpart in Millgrid.
 fn job(line: &Line) -> String {
-    let tell = |column| match value(line, column, Manner::Accounting) {
+    let tell = |column| match value(line, column, ColumnStyle::Accounting) {
         empty if empty.is_empty() => "(null)".to_owned(),
         // Without `=` no text can pass for another key.
         text if column.is_free_text() => layout::without_delimiter(&crate::terminal::one_line(&text), "="),
@@ -93,7 +93,7 @@ fn job(line: &Line) -> String {
     let eligible = tell(Column::Eligible);
     let restarts = line.task().map_or(0, |task| task.attempt.saturating_sub(1));
     let requeue = u8::from(!spec.is_some_and(|spec| spec.at_most_once));
-    let submit = columns::time(moment(job.create_time), Manner::Accounting);
+    let submit = columns::time(moment(job.create_time), ColumnStyle::Accounting);
     let ended = line.state() != state::PENDING && line.state() != state::RUNNING;
     let nodes =
         if line.state() == state::PENDING { String::new() } else { format!("\n   NodeList={}", tell(Column::Nodes)) };

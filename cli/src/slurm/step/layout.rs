@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     failure::Failure,
-    getopt::Given,
+    getopt::ParsedArgs,
     grammar::slurm,
-    submission::sbatch::{Invalid, read},
+    submission::sbatch::{OptionError, read},
 };
 
 /// Processes of one step on one node.
@@ -68,7 +68,7 @@ impl Allocation {
     }
 
     /// Takes the options that place a step out of `given`. The step's nodes count as busy while the files are open.
-    pub fn place(&self, given: &mut Given) -> Result<(Layout, Vec<File>), Failure> {
+    pub fn place(&self, given: &mut ParsedArgs) -> Result<(Layout, Vec<File>), Failure> {
         let (named, others) = self.candidates(given)?;
         let (width, count) = self.size(given, named.len() as u64, (named.len() + others.len()) as u64)?;
         let mut nodes: Vec<Node> = named.into_iter().take(width).collect();
@@ -80,7 +80,7 @@ impl Allocation {
     }
 
     /// The nodes of `--nodelist`, and the others that the step may use.
-    fn candidates(&self, given: &mut Given) -> Result<(Vec<Node>, Vec<Node>), Failure> {
+    fn candidates(&self, given: &mut ParsedArgs) -> Result<(Vec<Node>, Vec<Node>), Failure> {
         let mut others = self.nodes.clone();
         let skipped: u32 = match given.take("relative") {
             Some(text) => text.parse().map_err(|_| refusal(format!("Invalid --relative specification: {text}")))?,
@@ -110,10 +110,10 @@ impl Allocation {
     }
 
     /// The numbers of the step's nodes and processes.
-    fn size(&self, given: &mut Given, named: u64, available: u64) -> Result<(usize, u32), Failure> {
-        let tasks = read(given, "ntasks", slurm::count).map_err(Invalid::into_failure)?;
-        let per_node = read(given, "ntasks-per-node", slurm::count).map_err(Invalid::into_failure)?;
-        let range = read(given, "nodes", slurm::node_range).map_err(Invalid::into_failure)?;
+    fn size(&self, given: &mut ParsedArgs, named: u64, available: u64) -> Result<(usize, u32), Failure> {
+        let tasks = read(given, "ntasks", slurm::count).map_err(OptionError::into_failure)?;
+        let per_node = read(given, "ntasks-per-node", slurm::count).map_err(OptionError::into_failure)?;
+        let range = read(given, "nodes", slurm::node_range).map_err(OptionError::into_failure)?;
         let least = range.as_ref().map_or(1, |range| *range.start());
         if least.min(tasks.unwrap_or(least)) > available {
             return Err(refusal(format!("Only allocated {available} nodes asked for {least}")));

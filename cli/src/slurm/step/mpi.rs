@@ -17,7 +17,7 @@ use super::{
     Step,
     layout::Layout,
     processes::{self, Member},
-    remote::{self, Orders},
+    remote::{self, RemoteStep},
 };
 use crate::{failure::Failure, terminal::tell};
 
@@ -116,7 +116,7 @@ pub fn member(mpiexec: &Path, step: &Step) -> Result<Member, Failure> {
         command.envs(local).envs([("PRTE_MCA_ras", "^slurm"), ("PRTE_MCA_plm", "^slurm"), ("HYDRA_LAUNCHER", "fork")]);
         command.args(env::args_os().next());
     }
-    command.arg(FLAG).arg(Orders::write(step, directories)?);
+    command.arg(FLAG).arg(RemoteStep::write(step, directories)?);
     Ok(Member::Launcher { command, header: String::new(), first_rank: 0 })
 }
 
@@ -135,7 +135,7 @@ fn hosts(layout: &Layout) -> String {
 
 /// Runs the process of the rank that `mpiexec` has given to this one.
 pub fn serve(orders: &str) -> Result<u8, Failure> {
-    let step = Orders::accept(orders)?;
+    let step = RemoteStep::accept(orders)?;
     let rank = ["OMPI_COMM_WORLD_RANK", "PMI_RANK", "PMIX_RANK"].into_iter().find_map(|name| env::var(name).ok());
     let rank = rank.and_then(|rank| rank.parse().ok()).filter(|rank| *rank < step.layout.count).ok_or_else(|| {
         Failure::local("this `mpiexec` doesn't tell its processes their ranks")

@@ -25,13 +25,13 @@ pub type Variables = Vec<(OsString, OsString)>;
 
 /// The orders for an `srun` that another one has launched.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Orders {
+pub struct RemoteStep {
     step: Step,
     /// The caller's working directory.
     directory: OsString,
 }
 
-impl Orders {
+impl RemoteStep {
     /// The orders as JSON. Files that all processes share are left to the caller, since the nodes may have no shared
     /// file system.
     pub fn write(step: &Step, environment: Variables) -> Result<String, Failure> {
@@ -66,7 +66,7 @@ pub fn portable_variables() -> Variables {
 /// The launcher of the processes on the node at a position.
 pub fn member(step: &Step, position: u32) -> Result<Member, Failure> {
     let command = on_node(step.layout.nodes[position as usize].rank, &format!("exec {SRUN} {FLAG}"))?;
-    let header = format!("{position} {}\n", Orders::write(step, portable_variables())?);
+    let header = format!("{position} {}\n", RemoteStep::write(step, portable_variables())?);
     Ok(Member::Launcher { command, header, first_rank: step.layout.ranks(position).next().unwrap_or_default() })
 }
 
@@ -75,7 +75,7 @@ pub fn serve() -> Result<u8, Failure> {
     let mut header = String::new();
     io::stdin().read_line(&mut header)?;
     let (position, orders) = header.split_once(' ').unwrap_or_default();
-    let step = Orders::accept(orders)?;
+    let step = RemoteStep::accept(orders)?;
     let position = position.parse().map_err(|_| Failure::local("the calling srun named no node"))?;
     processes::supervise(&step, step.layout.ranks(position).map(Member::Rank).collect(), true)
 }

@@ -18,7 +18,7 @@ use super::{
 use crate::{failure::Failure, view};
 
 /// The paths that a note names.
-const NAMED: usize = 5;
+const SHOWN_PATHS: usize = 5;
 
 /// The content of an archive.
 #[derive(Debug)]
@@ -115,7 +115,7 @@ impl Listing {
     pub fn largest(&self) -> String {
         let mut files: Vec<(u64, &Path)> = self.sizes().collect();
         files.sort_by_key(|(size, _)| Reverse(*size));
-        let named = files.iter().take(NAMED).filter(|(size, _)| *size >= self.size / 100);
+        let named = files.iter().take(SHOWN_PATHS).filter(|(size, _)| *size >= self.size / 100);
         let named: Vec<String> =
             named.map(|(size, path)| format!("`{}` ({})", path.display(), HumanBytes(*size))).collect();
         if named.is_empty() { String::new() } else { format!("; the largest files: {}", named.join(", ")) }
@@ -158,7 +158,7 @@ impl Entry {
 
 /// The first few paths, and the number of the others; `None` if there are none.
 fn names<'a>(mut paths: impl Iterator<Item = &'a PathBuf>) -> Option<String> {
-    let named: Vec<String> = paths.by_ref().take(NAMED).map(|path| format!("`{}`", path.display())).collect();
+    let named: Vec<String> = paths.by_ref().take(SHOWN_PATHS).map(|path| format!("`{}`", path.display())).collect();
     let more = view::some(paths.count()).map(|count| format!(" and {count} more")).unwrap_or_default();
     (!named.is_empty()).then(|| named.join(", ") + &more)
 }

@@ -8,22 +8,22 @@ use millgrid_http::{StatusCode, upload::Uploader};
 use proto::v1::{UploadArchiveRequest, UploadArchiveResponse, upload_archive_response::Part};
 use tonic::Code;
 
-use super::{NOTABLE_BYTES, Packed, content::Content};
+use super::{HashedArchive, NOTABLE_BYTES, content::Content};
 use crate::{context::Context, failure::Failure};
 
-/// Parts on their way at once.
-const PARALLEL: usize = 4;
+/// The number of parts that are transferred concurrently.
+const PARALLEL_PARTS: usize = 4;
 /// Tries of one part, with a pause that doubles from [`FIRST_PAUSE`]: half a minute in all.
-const TRIES: u32 = 8;
+const ATTEMPTS_PER_PART: u32 = 8;
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 
 /// Whether the grid has the archive. Fails if it has not and would refuse it.
-pub(super) async fn is_stored(packed: &Packed, grid: &client::Grid) -> Result<bool, Failure> {
+pub(super) async fn is_stored(packed: &HashedArchive, grid: &client::Grid) -> Result<bool, Failure> {
     Ok(call(packed, grid, String::new(), true).await?.stored)
 }
 
 /// Uploads the archive, unless the grid has it.
-pub(super) async fn store(packed: &Packed, grid: &client::Grid, context: &Context) -> Result<(), Failure> {
+pub(super) async fn store(packed: &HashedArchive, grid: &client::Grid, context: &Context) -> Result<(), Failure> {
     let mut answer = call(packed, grid, String::new(), false).await?;
     let Some(first) = answer.parts.first().filter(|_| !answer.stored) else { return Ok(()) };
     let uploader = Uploader::at(&first.url).map_err(|failure| Failure::local(failure.to_string()))?;
@@ -47,7 +47,7 @@ pub(super) async fn store(packed: &Packed, grid: &client::Grid, context: &Contex
                 Ok(None)
             }
         });
-        let denied: Vec<_> = stream::iter(sends).buffer_unordered(PARALLEL).try_collect().await?;
+        let denied: Vec<_> = stream::iter(sends).buffer_unordered(PARALLEL_PARTS).try_collect().await?;
         parts.denied.extend(denied.into_iter().flatten());
         answer = call(packed, grid, answer.upload_id, false).await?;
     }
@@ -56,7 +56,7 @@ pub(super) async fn store(packed: &Packed, grid: &client::Grid, context: &Contex
 
 /// The parts of an archive, read in order.
 struct Parts<'a> {
-    packed: &'a Packed,
+    packed: &'a HashedArchive,
     content: Content<'a>,
     /// The hash of all that was read.
     hasher: Box<blake3::Hasher>,
@@ -71,7 +71,7 @@ impl Parts<'_> {
         if let Some(body) = self.denied.remove(&part.offset) {
             return Ok((body, true));
         }
-        let Packed { source, listing, hash } = self.packed;
+        let HashedArchive { source, listing, hash } = self.packed;
         if part.offset != self.hasher.count() {
             return Err(failed(self.packed, "S3 has lost a part that it had accepted"));
         }
@@ -106,7 +106,7 @@ async fn put(uploader: &Uploader, url: &str, body: &Bytes) -> Result<(), PutErro
         // S3 answers 400 to an expired token, and to a body that came too slowly.
         let is_denied = matches!(status, Some(StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN));
         let may_pass = status.is_none_or(|status| status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS);
-        if !may_pass || tries + 1 == TRIES {
+        if !may_pass || tries + 1 == ATTEMPTS_PER_PART {
             return Err(PutError { why, is_denied });
         }
         tokio::time::sleep(FIRST_PAUSE * 2_u32.pow(tries)).await;
@@ -115,7 +115,7 @@ async fn put(uploader: &Uploader, url: &str, body: &Bytes) -> Result<(), PutErro
 }
 
 async fn call(
-    packed: &Packed,
+    packed: &HashedArchive,
     grid: &client::Grid,
     upload_id: String,
     dry_run: bool,
@@ -133,7 +133,7 @@ async fn call(
     })
 }
 
-fn failed(packed: &Packed, why: &str) -> Failure {
+fn failed(packed: &HashedArchive, why: &str) -> Failure {
     Failure::unavailable(format!("can't upload `{}`: {}", packed.source.local.display(), why.trim_end()))
         .hint("uploads go straight to the grid's S3 endpoint; check that this machine can reach it, and submit again")
 }

@@ -3,7 +3,7 @@ use proto::v1::Cause;
 
 use super::*;
 
-fn try_build(arguments: &[&str]) -> Result<Built, Failure> {
+fn try_build(arguments: &[&str]) -> Result<PreparedJob, Failure> {
     let (before, command) = match arguments.iter().position(|word| *word == "--") {
         Some(at) => (&arguments[..at], &arguments[at + 1..]),
         None => (arguments, &[][..]),
@@ -12,7 +12,7 @@ fn try_build(arguments: &[&str]) -> Result<Built, Failure> {
     let matches = parser.try_get_matches_from(before).map_err(|error| Failure::usage("", error))?;
     let options = Options::from_arg_matches(&matches).map_err(|error| Failure::usage("", error))?;
     let command = command.iter().map(|word| (*word).to_owned()).collect();
-    build(options, Words { script: Vec::new(), command }, Some("night"))
+    build(options, Positionals { script: Vec::new(), command }, Some("night"))
 }
 
 #[test]

@@ -15,7 +15,7 @@ use crate::{
         numbers::MAX_EXIT_CODES,
         pairs, resources,
         retrying::{self, RetryOn},
-        staging::{self, Staged},
+        staging::{self, StagedInput},
     },
     submission::{image, nodes, options::Options},
 };
@@ -260,16 +260,16 @@ pub fn exit_codes(field: &Field<'_>, least: u32) -> Result<Vec<u32>, Failure> {
 }
 
 /// `"reads.fq" = "s3://..."`: where it will be, and where it comes from; or `{ file_of = 42 }`.
-fn staged(entry: &Entry<'_>, folder: &Path) -> Result<Staged, Failure> {
+fn staged(entry: &Entry<'_>, folder: &Path) -> Result<StagedInput, Failure> {
     let field = &entry.field;
     let path = field.vars.fill(entry.key).map_err(|problem| field.wrong(problem))?;
     if let Some(job) = former_job(field, "a source such as \"s3://bucket/key\"")? {
         staging::check_path(&path, "the destination").map_err(|problem| field.wrong(problem))?;
-        return Ok(Staged::Former { job, path });
+        return Ok(StagedInput::Former { job, path });
     }
     let source = field.text()?;
     match staging::staged(&source, &path).map_err(|problem| field.wrong(problem))? {
-        Staged::Local { file, path } => Ok(Staged::Local { file: folder.join(file), path }),
+        StagedInput::Local { file, path } => Ok(StagedInput::Local { file: folder.join(file), path }),
         other => Ok(other),
     }
 }

@@ -8,7 +8,7 @@ use std::{
 use client::row::Row;
 use proto::{limits::SPEC_BYTES, template};
 
-use crate::submission::{build::Built, placeholders};
+use crate::submission::{build::PreparedJob, placeholders};
 
 /// Bytes that a job file may expand to, with its variables replaced, its scripts read, and its defaults counted once for
 /// each job.
@@ -35,7 +35,7 @@ impl Vars {
     }
 
     /// Warnings of a job's columns that have the name of a variable, which takes their place in `{NAME}`.
-    pub fn hidden_columns(&self, built: &Built) -> Vec<String> {
+    pub fn hidden_columns(&self, built: &PreparedJob) -> Vec<String> {
         let row = built.first_rows.first().and_then(|row| Row::parse(row).ok()).unwrap_or_default();
         let is_reached =
             |name: &str| placeholders::used(&built.spec).any(|used| used.strip_prefix("row.") == Some(name));

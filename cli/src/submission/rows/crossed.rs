@@ -3,10 +3,10 @@
 use proto::{ranges::MAX_ARRAY_TASKS, v1::JobSpec};
 use serde_json::Value;
 
-use super::{Found, Writer, names_of};
+use super::{ReadSummary, Writer, names_of};
 use crate::{failure::Failure, grammar::sweep::Axis, submission::placeholders};
 
-pub(super) fn read(axes: &[Axis], zip: bool, spec: &JobSpec, writer: &mut Writer<'_>) -> Result<Found, Failure> {
+pub(super) fn read(axes: &[Axis], zip: bool, spec: &JobSpec, writer: &mut Writer<'_>) -> Result<ReadSummary, Failure> {
     let twice = axes.iter().enumerate().find(|(at, axis)| axes[..*at].iter().any(|other| other.name == axis.name));
     if let Some((_, axis)) = twice {
         return Err(Failure::usage("sweep", format!("`{}` is given twice", axis.name)).hint("give all values at once"));
@@ -44,7 +44,7 @@ pub(super) fn read(axes: &[Axis], zip: bool, spec: &JobSpec, writer: &mut Writer
             }
         }
     }
-    Ok(Found { columns, notes: Vec::new() })
+    Ok(ReadSummary { columns, notes: Vec::new() })
 }
 
 fn zipped(axes: &[Axis], counts: &[u64]) -> Result<u64, Failure> {

@@ -5,20 +5,20 @@ use std::io::Read;
 use csv::StringRecord;
 use proto::v1::JobSpec;
 
-use super::{Found, Writer};
+use super::{ReadSummary, Writer};
 use crate::{
     failure::Failure,
-    sheet::{Form, Origin, Sheet},
+    sheet::{FormatOptions, Origin, Sheet},
     submission::placeholders,
 };
 
 pub(super) fn read(
     origin: Origin,
     content: Box<dyn Read>,
-    form: Form,
+    form: FormatOptions,
     spec: &JobSpec,
     writer: &mut Writer<'_>,
-) -> Result<Found, Failure> {
+) -> Result<ReadSummary, Failure> {
     let used = placeholders::used(spec).filter(|name| !placeholders::built_in(spec).contains(name));
     let mut wanted: Vec<&str> = used.map(|name| name.strip_prefix("row.").unwrap_or(name)).collect();
     wanted.sort_unstable();
@@ -30,7 +30,7 @@ pub(super) fn read(
     while let Some(line) = sheet.next(&mut record)? {
         writer.add(object(&sheet.columns, &record, &mut row), || format!("{}:{line}", origin.name))?;
     }
-    Ok(Found { columns, notes: sheet.into_notes() })
+    Ok(ReadSummary { columns, notes: sheet.into_notes() })
 }
 
 /// The record as a JSON object of texts, written into `buffer`. A field whose column has no name is left out.

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use proto::v1::JobSpec;
 use serde_json::Value;
 
-use super::{Found, Input, Writer, names_of};
+use super::{Input, ReadSummary, Writer, names_of};
 use crate::{excerpt, failure::Failure, submission::placeholders};
 
 /// Bytes of consecutive blank lines in a file for `--each-jsonl`.
 const MAX_BLANK_BYTES: usize = 1 << 20;
 
-pub(super) fn read(input: &mut Input, spec: &JobSpec, writer: &mut Writer<'_>) -> Result<Found, Failure> {
+pub(super) fn read(input: &mut Input, spec: &JobSpec, writer: &mut Writer<'_>) -> Result<ReadSummary, Failure> {
     let mut needed: BTreeSet<&str> = placeholders::used(spec).collect();
     needed.retain(|name| !placeholders::built_in(spec).contains(name));
     let (mut buffer, mut first, mut blank_bytes) = (Vec::new(), None, 0);
@@ -43,7 +43,7 @@ pub(super) fn read(input: &mut Input, spec: &JobSpec, writer: &mut Writer<'_>) -
         if first.is_none() {
             let columns: Vec<String> = keys.keys().cloned().collect();
             placeholders::check(spec, &names_of(&columns))?;
-            first = Some(Found { columns, notes: Vec::new() });
+            first = Some(ReadSummary { columns, notes: Vec::new() });
         }
         let has =
             |name: &str| name.strip_prefix("row.").is_some_and(|key| keys.contains_key(key)) || keys.contains_key(name);

@@ -7,12 +7,12 @@ use clap::builder::FalseyValueParser;
 use crate::{
     failure::Failure,
     grammar::sweep::{self, Axis},
-    sheet::{self, Form},
+    sheet::{self, FormatOptions},
 };
 
 /// Options that make a task of each row, beside `--each-line`.
 #[derive(Debug, Clone, Default, clap::Args)]
-pub struct Sweeping {
+pub struct SweepOptions {
     /// Run a task for each row of a CSV, TSV or Excel table with a header, as {COLUMN} or {row.COLUMN}; - is stdin
     #[arg(
         long,
@@ -48,7 +48,7 @@ pub struct Sweeping {
     pub rows_of: Option<u64>,
 }
 
-impl Sweeping {
+impl SweepOptions {
     /// These options, with the form of the table as `above` describes it, where it does.
     pub fn with_form_of(self, above: &Self) -> Self {
         Self { delimiter: above.delimiter.or(self.delimiter), header_row: above.header_row.or(self.header_row), ..self }
@@ -66,7 +66,7 @@ pub enum Source {
     /// `--each-line`.
     Lines(PathBuf),
     /// `--each-csv`.
-    Csv(PathBuf, Form),
+    Csv(PathBuf, FormatOptions),
     /// `--each-jsonl`.
     Jsonl(PathBuf),
     /// `--sweep`.
@@ -82,10 +82,10 @@ pub enum Source {
 
 impl Source {
     /// The source that the options name, if any. `array` says whether `--array` was given.
-    pub fn of(array: bool, each_line: Option<PathBuf>, given: Sweeping) -> Result<Option<Self>, Failure> {
-        let Sweeping { each_csv, delimiter, header_row, each_jsonl, sweep, zip, rows_of } = given;
-        let form = Form { delimiter, header_row };
-        if form != Form::default() && each_csv.is_none() {
+    pub fn of(array: bool, each_line: Option<PathBuf>, given: SweepOptions) -> Result<Option<Self>, Failure> {
+        let SweepOptions { each_csv, delimiter, header_row, each_jsonl, sweep, zip, rows_of } = given;
+        let form = FormatOptions { delimiter, header_row };
+        if form != FormatOptions::default() && each_csv.is_none() {
             let option = if delimiter.is_some() { "delimiter" } else { "header-row" };
             return Err(
                 Failure::usage(option, "it describes a table, and there is none").hint("name one with `--each-csv`")

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::request::Invalid;
+use super::request::OptionError;
 use crate::{
     excerpt,
     failure::Failure,
-    getopt::{Given, Syntax},
+    getopt::{ParsedArgs, Syntax},
 };
 
-const MARK: &str = "#SBATCH";
+const PREFIX: &str = "#SBATCH";
 
 /// The options of `sbatch(1)`.
 pub const SYNTAX: Syntax = Syntax {
@@ -32,7 +32,7 @@ pub const SYNTAX: Syntax = Syntax {
 #[derive(Debug)]
 pub struct Header<'s> {
     /// The options; a later line overrides an earlier one.
-    pub given: Given,
+    pub given: ParsedArgs,
     name: &'s str,
     /// The number and the text of the line that sets each option.
     lines: BTreeMap<&'static str, (usize, &'s str)>,
@@ -45,14 +45,15 @@ impl<'s> Header<'s> {
         let mut header = None;
         for (number, line) in (1..).zip(script.lines().take_while(is_comment)) {
             let is_directive = |rest: &&str| rest.is_empty() || rest.starts_with([' ', '\t', '-']);
-            let Some(rest) = line.strip_prefix(MARK).filter(is_directive) else { continue };
+            let Some(rest) = line.strip_prefix(PREFIX).filter(is_directive) else { continue };
             let at = |problem: String| failure(name, (number, line), &problem);
             let words = words(rest).ok_or_else(|| at("a quote is not closed".to_owned()))?;
             let given = SYNTAX.parse(words).map_err(|failure| at(failure.to_string()))?;
             if let Some(word) = given.words.first() {
                 return Err(at(format!("Invalid directive found in batch script: {word}")));
             }
-            let header = header.get_or_insert_with(|| Self { given: Given::default(), name, lines: BTreeMap::new() });
+            let header =
+                header.get_or_insert_with(|| Self { given: ParsedArgs::default(), name, lines: BTreeMap::new() });
             header.lines.extend(given.names().map(|option| (option, (number, line))));
             header.given = given.over(std::mem::take(&mut header.given));
         }
@@ -60,7 +61,7 @@ impl<'s> Header<'s> {
     }
 
     /// The error for an option's value, with the line that has it.
-    pub fn failure(&self, Invalid { option, problem }: &Invalid) -> Failure {
+    pub fn failure(&self, OptionError { option, problem }: &OptionError) -> Failure {
         failure(self.name, self.lines.get(option).copied().unwrap_or_default(), &format!("--{option}: {problem}"))
     }
 }

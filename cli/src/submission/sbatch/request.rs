@@ -5,7 +5,7 @@ use proto::{limits::PRIORITY, template};
 use super::{placement::Placement, shape::Shape};
 use crate::{
     failure::Failure,
-    getopt::Given,
+    getopt::ParsedArgs,
     grammar::{
         Malformed, array,
         slurm::{self, After},
@@ -15,14 +15,14 @@ use crate::{
 
 /// An option whose value can't be read or can't be met.
 #[derive(Debug)]
-pub struct Invalid {
+pub struct OptionError {
     /// The option's long name.
     pub option: &'static str,
     /// The cause, and the way out.
     pub problem: Malformed,
 }
 
-impl Invalid {
+impl OptionError {
     /// The error in the words of Slurm's commands.
     pub fn into_failure(self) -> Failure {
         Failure::usage("", format!("Invalid --{} specification: {}", self.option, self.problem))
@@ -42,7 +42,7 @@ pub struct Request {
 
 impl Request {
     /// Takes every option that it knows out of `given`.
-    pub fn take(given: &mut Given) -> Result<Self, Invalid> {
+    pub fn take(given: &mut ParsedArgs) -> Result<Self, OptionError> {
         let mut options = Options {
             name: given.take("job-name").map(|name| template::literal(&name).into_owned()),
             array: read(given, "array", |text| array::parse(without_brackets(text).as_str()))?,
@@ -78,19 +78,19 @@ impl Request {
 
 /// The value of an option, if it was given.
 pub fn read<T>(
-    given: &mut Given,
+    given: &mut ParsedArgs,
     option: &'static str,
     parse: impl Fn(&str) -> Result<T, Malformed>,
-) -> Result<Option<T>, Invalid> {
-    given.take(option).map(|text| parse(&text)).transpose().map_err(|problem| Invalid { option, problem })
+) -> Result<Option<T>, OptionError> {
+    given.take(option).map(|text| parse(&text)).transpose().map_err(|problem| OptionError { option, problem })
 }
 
 /// The value of an option that holds a list, which may be empty.
 fn read_list<T: Default>(
-    given: &mut Given,
+    given: &mut ParsedArgs,
     option: &'static str,
     parse: impl Fn(&str) -> Result<T, Malformed>,
-) -> Result<T, Invalid> {
+) -> Result<T, OptionError> {
     Ok(read(given, option, |text| if text.is_empty() { Ok(T::default()) } else { parse(text) })?.unwrap_or_default())
 }
 
@@ -104,7 +104,7 @@ fn hosts(text: &str) -> Result<Vec<String>, Malformed> {
 }
 
 /// `--nice` lowers the priority, by 100 if it has no value.
-fn priority(given: &mut Given) -> Result<Option<i32>, Invalid> {
+fn priority(given: &mut ParsedArgs) -> Result<Option<i32>, OptionError> {
     read(given, "nice", |text| {
         let nice: i32 = if text.is_empty() { Ok(100) } else { text.parse() }
             .map_err(|_| Malformed::new("expected a whole number"))?;

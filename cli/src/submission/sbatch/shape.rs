@@ -7,10 +7,10 @@ use proto::{
 
 use super::{
     placement::Placement,
-    request::{Invalid, read},
+    request::{OptionError, read},
 };
 use crate::{
-    getopt::Given,
+    getopt::ParsedArgs,
     grammar::{
         Malformed,
         needs::DEFAULT_CPU_MILLI,
@@ -44,7 +44,11 @@ pub struct Shape {
 
 impl Shape {
     /// Takes the options for resources out of `given`. Memory that is counted per cpu or GPU is left to [`Self::memory`].
-    pub(super) fn take(given: &mut Given, options: &mut Options, placement: &mut Placement) -> Result<Self, Invalid> {
+    pub(super) fn take(
+        given: &mut ParsedArgs,
+        options: &mut Options,
+        placement: &mut Placement,
+    ) -> Result<Self, OptionError> {
         let (tasks, per_node) = (read(given, "ntasks", count)?, read(given, "ntasks-per-node", count)?);
         let nodes = node_count(given, tasks, per_node, placement.nodes.len() as u64)?;
         let mut processes = tasks.or(per_node.map(|count| count * nodes));
@@ -56,7 +60,7 @@ impl Shape {
         let on_node = processes.map(|count| count.div_ceil(nodes)).max(per_node);
         if nodes > 1 && on_node > Some(limits::PROCS.into()) {
             let problem = Malformed::new(format!("a multi-node job has at most {} tasks per node", limits::PROCS));
-            return Err(Invalid { option: if per_node.is_some() { "ntasks-per-node" } else { "ntasks" }, problem });
+            return Err(OptionError { option: if per_node.is_some() { "ntasks-per-node" } else { "ntasks" }, problem });
         }
         let nodes = (nodes > 1).then_some(nodes as u32);
         options.nodes.count = nodes;
@@ -83,7 +87,7 @@ impl Shape {
         let mut memory = |option| {
             let mib = read(given, option, slurm::mib)?;
             placement.all_memory |= mib == Some(None);
-            Ok::<_, Invalid>(mib.flatten())
+            Ok::<_, OptionError>(mib.flatten())
         };
         let (mib, mib_per_cpu, mib_per_gpu) = (memory("mem")?, memory("mem-per-cpu")?, memory("mem-per-gpu")?);
         // No shell fits into 1 MiB. Snakemake asks for it for arrays whose rules name no memory.
@@ -133,7 +137,7 @@ impl Shape {
 }
 
 /// The largest of the requests for GPUs, for one node with this many processes.
-fn gpus(given: &mut Given, processes: u64, nodes: u64) -> Result<Gpus, Invalid> {
+fn gpus(given: &mut ParsedArgs, processes: u64, nodes: u64) -> Result<Gpus, OptionError> {
     let counts_sockets = given.names().any(|name| name == "gpus-per-socket");
     let sockets = if counts_sockets { read(given, "sockets-per-node", count)?.unwrap_or(1) } else { 1 };
     let mut all = read(given, "gres", slurm::generic_resources)?.unwrap_or_default();
@@ -150,19 +154,24 @@ fn gpus(given: &mut Given, processes: u64, nodes: u64) -> Result<Gpus, Invalid> 
 }
 
 /// The fewest nodes that satisfy the options. `named` is the number of names in `--nodelist`.
-fn node_count(given: &mut Given, tasks: Option<u64>, per_node: Option<u64>, named: u64) -> Result<u64, Invalid> {
+fn node_count(
+    given: &mut ParsedArgs,
+    tasks: Option<u64>,
+    per_node: Option<u64>,
+    named: u64,
+) -> Result<u64, OptionError> {
     let range = read(given, "nodes", slurm::node_range)?;
     let needed = tasks.zip(per_node).map_or(1, |(tasks, per_node)| tasks.div_ceil(per_node));
     if let Some(most) = range.as_ref().map(|range| *range.end()).filter(|most| *most < needed) {
         let problem = format!("the tasks of --ntasks need {needed} nodes, but --nodes allows only {most}");
-        return Err(Invalid { option: "ntasks-per-node", problem: Malformed::new(problem) });
+        return Err(OptionError { option: "ntasks-per-node", problem: Malformed::new(problem) });
     }
     let (option, asked) = range.map_or(("nodelist", named), |range| ("nodes", *range.start()));
     // Slurm gives a job no more nodes than it has tasks.
     let count = asked.max(needed).min(tasks.unwrap_or(u64::MAX));
     if count > u64::from(limits::NODES) {
         let problem = Malformed::new(format!("this asks for {count} nodes; a job has at most {}", limits::NODES));
-        return Err(Invalid { option: if count == needed { "ntasks-per-node" } else { option }, problem });
+        return Err(OptionError { option: if count == needed { "ntasks-per-node" } else { option }, problem });
     }
     Ok(count)
 }
