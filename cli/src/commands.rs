@@ -1,6 +1,5 @@
 //! One file for each verb: its arguments, and what it does.
 
-pub mod aws;
 pub mod cancel;
 pub mod cluster;
 pub mod completions;

@@ -6,7 +6,7 @@
 mod bootstrap;
 mod context;
 mod control;
-mod failure;
+mod error;
 mod launch;
 mod machines;
 mod ports;
@@ -26,10 +26,10 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{Args as ClapArgs, Subcommand};
 
-use failure::DevError;
+use error::DevError;
 use state::State;
 
-use crate::{context::DevGrid, grammar::role::Role};
+use crate::{connection::context::DevGrid, grammar::role::Role};
 
 /// A local grid: three coordinators, workers and an S3 endpoint.
 #[derive(Debug, Clone, ClapArgs)]

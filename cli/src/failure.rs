@@ -1,5 +1,9 @@
 //! The failure of a verb: one or two lines on stderr, and an exit code.
 
+pub mod aws;
+pub mod excerpt;
+pub mod usage;
+
 use std::{fmt, io, path::Path};
 
 use serde::Serialize;
@@ -108,7 +112,8 @@ impl Failure {
         Self::new(Code::InvalidArgument, "FILE", format!("can't {what} `{}`: {why}", path.display())).hint(hint)
     }
 
-    fn new(code: Code, reason: &'static str, message: String) -> Self {
+    /// A failure with any code and reason.
+    pub fn new(code: Code, reason: &'static str, message: String) -> Self {
         let (option, hint) = (String::new(), String::new());
         Self::Local(Box::new(LocalError { code, reason, option, message, excerpt: Vec::new(), hint }))
     }
@@ -319,23 +324,6 @@ impl From<client::Error> for Failure {
                 .hint("`millgrid config explain` shows where this setting comes from"),
             other => Self::Grid(other),
         }
-    }
-}
-
-impl From<crate::identity::AuthorityError> for Failure {
-    fn from(problem: crate::identity::AuthorityError) -> Self {
-        use crate::identity::AuthorityError;
-        let hint = match problem {
-            AuthorityError::File { .. } | AuthorityError::Exists(_) => "`--out DIR` sets the output directory",
-            AuthorityError::Authority { .. } | AuthorityError::NoAuthority(_) => {
-                "`--ca DIR` must be the directory that `init-ca` wrote"
-            }
-            AuthorityError::Role(_)
-            | AuthorityError::Name(_)
-            | AuthorityError::Host(_)
-            | AuthorityError::Certificate(_) => "",
-        };
-        Self::new(problem.code(), "IDENTITY", problem.to_string()).hint(hint)
     }
 }
 

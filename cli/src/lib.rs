@@ -7,51 +7,22 @@
 // These macros panic at a closed pipe; `output::line` and `terminal::tell!` don't.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
-mod aws;
-mod aws_error;
-mod board;
-mod colour;
-mod config;
-mod destination;
-// All code that needs Linux is behind this module.
 mod commands;
-mod context;
+mod connection;
+mod installer;
+mod local;
+mod tracking;
+// All code that needs Linux is behind this module.
+mod dashboard;
 #[cfg_attr(not(target_os = "linux"), path = "dev/unsupported.rs")]
 mod dev;
-mod diagnosis;
-mod excerpt;
 mod failure;
-mod files;
-mod follow;
-mod frames;
-mod getopt;
-mod globals;
 mod grammar;
-mod identity;
-mod input;
-mod local_user;
-mod nested;
-mod oidc;
-mod outcome;
-mod output;
-mod progress;
-mod reported;
-mod review;
-mod s3;
-mod sheet;
-mod signals;
 mod slurm;
 mod submission;
-mod table;
-mod tail;
-mod targets;
 mod terminal;
 #[cfg(test)]
 mod tests;
-mod text;
-mod tunnel;
-mod ui;
-mod user_state;
 mod view;
 
 use std::process::ExitCode;
@@ -64,9 +35,9 @@ use crate::{
         cancel, cluster, completions, cp, doctor, explain, job, license, login, logs, ls, man, pool, queue, retry,
         role, run, schema, secret, show, submit, support, token, version, wait, worker,
     },
-    context::Context,
+    connection::{context::Context, globals::Globals},
     failure::Failure,
-    globals::{Globals, is_json},
+    view::output::is_json,
 };
 
 /// Run batch jobs on a grid of EC2 instances or your own machines
@@ -172,7 +143,7 @@ enum Verb {
     Dev(Box<dev::Args>),
     /// Create, upgrade and delete a grid on AWS
     #[command(subcommand)]
-    Aws(commands::aws::Verb),
+    Aws(installer::Verb),
     /// Install Slurm-compatible commands such as sbatch and squeue
     #[command(subcommand)]
     Slurm(slurm::install::Verb),
@@ -212,7 +183,7 @@ pub fn main() -> ExitCode {
     let words: Vec<String> = arguments.iter().map(|word| word.to_string_lossy().into_owned()).collect();
     let mut cli = match parsed {
         Ok(cli) => cli,
-        Err(error) => return misunderstood(&error, &command, &words),
+        Err(error) => return report_usage(&error, &command, &words),
     };
     if let Verb::Ls(args) = &cli.verb {
         cli.globals.quiet |= args.quiet;
@@ -224,7 +195,7 @@ pub fn main() -> ExitCode {
     }
     let mut json = is_json(cli.globals.output);
     ExitCode::from(block_on(dispatch(cli, &mut json)).unwrap_or_else(|failure| {
-        failure.report(json, &diagnosis::verb_of(&command, &words).0);
+        failure.report(json, &failure::usage::verb_of(&command, &words).0);
         failure.exit_code()
     }))
 }
@@ -249,7 +220,7 @@ async fn dispatch(Cli { globals, verb }: Cli, json: &mut bool) -> Result<u8, Fai
         // `dev` needs no configuration; it writes its own context, and reports its own failures.
         Verb::Dev(args) => return Ok(dev::run(*args, *json).await),
         // `aws` takes its grid from its arguments, and writes the context itself.
-        Verb::Aws(args) => return commands::aws::run(args, &globals).await,
+        Verb::Aws(args) => return installer::run(args, &globals).await,
         // `context` selects the configuration, so it must work without one.
         Verb::Context(args) => return commands::context::run(args, &globals).map(|()| 0),
         Verb::Completions(args) => return completions::run(&args, &mut Cli::command()).await.map(|()| 0),
@@ -260,7 +231,7 @@ async fn dispatch(Cli { globals, verb }: Cli, json: &mut bool) -> Result<u8, Fai
     let context = Context::new(globals, dev::DEFAULT_GRID)?;
     *json = is_json(context.config.output);
     if !matches!(verb, Verb::Login(_) | Verb::Logout | Verb::Slurm(_) | Verb::Cp(_) | Verb::Config(_) | Verb::Version) {
-        context.renew().await;
+        renew_certificate(&context).await;
     }
     // The verbs that return have exit codes of their own.
     let done = match verb {
@@ -305,16 +276,25 @@ async fn dispatch(Cli { globals, verb }: Cli, json: &mut bool) -> Result<u8, Fai
     done.map(|()| 0)
 }
 
+/// Renews the user's certificate if it is due. The first admin of a grid on AWS has its CA, and needs no call for that.
+async fn renew_certificate(context: &Context) {
+    let config = &context.config;
+    if let Some(Err(failure)) = config.cert.as_ref().map(|cert| installer::renew_admin(&config.context, cert)) {
+        context.note(&format!("your certificate can't be renewed: {failure}"));
+    }
+    context.renew().await;
+}
+
 /// Help goes to stdout; a mistake becomes one line and a hint.
-fn misunderstood(error: &clap::Error, command: &clap::Command, words: &[String]) -> ExitCode {
+fn report_usage(error: &clap::Error, command: &clap::Command, words: &[String]) -> ExitCode {
     if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) {
         // A closed stdout is no error.
         let _ = error.print();
         return ExitCode::SUCCESS;
     }
-    let (message, hint) = diagnosis::with_help(error, command, words);
+    let (message, hint) = failure::usage::with_help(error, command, words);
     let failure = Failure::usage("", message).hint(hint);
-    failure.report(diagnosis::asks_for_json(words), command.get_name());
+    failure.report(failure::usage::asks_for_json(words), command.get_name());
     ExitCode::from(failure.exit_code())
 }
 

@@ -24,7 +24,11 @@ use std::{ffi::OsString, path::Path, process::ExitCode};
 
 use clap::{Args, FromArgMatches};
 
-use crate::{context::Context, failure::Failure, globals::Globals, terminal::tell};
+use crate::{
+    connection::{context::Context, globals::Globals},
+    failure::Failure,
+    terminal::tell,
+};
 
 /// The commands, by name.
 pub const NAMES: [&str; 7] = ["sbatch", "srun", "squeue", "sacct", "scancel", "sinfo", "scontrol"];
@@ -38,7 +42,7 @@ pub fn called(arguments: &[OsString]) -> Option<ExitCode> {
     let name = NAMES.into_iter().chain(accounts::NAMES).find(|name| *name == program)?;
     let words = arguments[1..].iter().map(|word| word.to_str().map(str::to_owned)).collect::<Option<Vec<_>>>();
     let ended = match words {
-        Some(words) if words == ["--version"] || words == ["-V"] => crate::output::line(VERSION).map(|()| 0),
+        Some(words) if words == ["--version"] || words == ["-V"] => crate::view::output::line(VERSION).map(|()| 0),
         Some(words) if accounts::NAMES.contains(&name) => accounts::run(name, &words),
         Some(words) => run(name, words),
         None => Err(Failure::usage("", "an argument is not UTF-8 text")),
@@ -76,7 +80,7 @@ fn run(name: &str, words: Vec<String>) -> Result<u8, Failure> {
     let wants_help =
         words == ["--help"] || words == ["--usage"] || (words == ["-h"] && !["squeue", "sinfo"].contains(&name));
     if let Some(syntax) = all.iter().find(|syntax| wants_help && syntax.program == name) {
-        return crate::output::lines(syntax.help().lines()).map(|()| 0);
+        return crate::view::output::lines(syntax.help().lines()).map(|()| 0);
     }
     // A step may replace this process by its program, so it runs before any thread is started.
     let words = match name {
@@ -90,7 +94,7 @@ fn run(name: &str, words: Vec<String>) -> Result<u8, Failure> {
     crate::log(&globals);
     crate::block_on(async {
         let context = Context::new(globals, crate::dev::DEFAULT_GRID)?;
-        context.renew().await;
+        crate::renew_certificate(&context).await;
         match name {
             "sbatch" => batch::run(words, &context).await,
             "srun" => step::outside(words, &context).await,
@@ -108,7 +112,7 @@ fn globals() -> Result<Globals, Failure> {
     let parser = Globals::augment_args(clap::Command::new("slurm").no_binary_name(true));
     let matches = parser.try_get_matches_from(Vec::<OsString>::new());
     let globals = matches.and_then(|matches| Globals::from_arg_matches(&matches));
-    let globals = globals.map_err(|error| Failure::usage("", crate::diagnosis::of(&error).0))?;
+    let globals = globals.map_err(|error| Failure::usage("", crate::failure::usage::of(&error).0))?;
     // Slurm's commands have formats of their own.
     Ok(Globals { output: None, ..globals })
 }

@@ -1,5 +1,9 @@
 //! Writing to a terminal: control characters in untrusted text are replaced.
 
+pub mod colour;
+pub mod progress;
+pub mod signals;
+
 use std::{
     borrow::Cow,
     io::{self, IsTerminal, Write},

@@ -98,9 +98,9 @@ def test_every_cloudwatch_metric_is_documented():
 @pytest.mark.parametrize(
     ("heading", "pattern", "places"),
     [
-        ("millgrid", r"=> (\d+),", ["cli/src/failure.rs", "cli/src/dev/failure.rs"]),
+        ("millgrid", r"=> (\d+),", ["cli/src/failure.rs", "cli/src/dev/error.rs"]),
         ("millgrid", r"(?:ExitCode::from|process::exit|return Ok)\((\d+)\)", ["cli/src"]),
-        ("Waiting for a job", r"(?:=> |Own\()(\d+)", ["cli/src/outcome.rs"]),
+        ("Waiting for a job", r"(?:=> |Own\()(\d+)", ["cli/src/view/outcome.rs"]),
         ("Slurm commands", r"const \w+: u8 = (\d+);", ["cli/src/slurm"]),
         ("millgrid-coordinator", r"\n    \w+ = (\d+),", ["coordinator/server/src/exit.rs"]),
         ("millgrid-worker", r"const EXIT_\w+: u8 = (\d+);", ["worker/agent/src"]),

@@ -61,11 +61,7 @@ pub fn check(workspace: &Workspace) -> anyhow::Result<Vec<Finding>> {
         Finding { rule: "pure crates touch no clock, thread, file or socket", broken: words::impure(&sources) },
         Finding { rule: "the parts of the coordinator's core import in no circle", broken: modules::circles(&sources) },
         Finding { rule: "the parts of the coordinator's core own their fields", broken: modules::fields(&sources) },
-        Finding { rule: "the CLI's lower modules don't import its commands", broken: modules::cli_layers(&sources) },
-        Finding {
-            rule: "no import cycle spans two top-level modules of the CLI",
-            broken: modules::cli_cycles(&sources),
-        },
+        Finding { rule: "the CLI's directories import only from lower layers", broken: modules::cli_layers(&sources) },
         Finding { rule: "a release has no unoptimised crate", broken: profiles::unoptimised(&sources)? },
         Finding { rule: "programs and tests share what they build on", broken: dependencies::unshared(workspace)? },
         Finding { rule: "the dashboard's build is current", broken: dashboard::stale(&workspace.root)? },

@@ -3,11 +3,10 @@
 use proto::v1::CancelJobRequest;
 
 use crate::{
-    context::Context,
+    connection::context::Context,
     failure::Failure,
-    grammar::numbers,
-    submission::build::proto_duration,
-    targets::{ACTIVE_STATES, Targets},
+    grammar::{duration::proto_duration, numbers},
+    tracking::targets::{ACTIVE_STATES, Targets},
     view::counted,
 };
 

@@ -13,18 +13,18 @@ use proto::v1::{
 use serde::Serialize;
 
 use crate::{
-    context::Context,
+    connection::{
+        authority::{self, Role},
+        context::Context,
+    },
     failure::Failure,
-    globals::Format,
-    grammar::numbers,
-    identity::{self, Role},
-    output,
-    submission::build::proto_duration,
+    grammar::{duration::proto_duration, numbers},
     view::{
         access::Revoked,
         backup::Backup,
         cluster::{Member, Status},
         history::History,
+        output::{self, Format},
         owner::Owner,
         text,
     },
@@ -217,16 +217,16 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
             context.note("confirmed that this cluster is the active one; writes resume within seconds");
             Ok(())
         }
-        Verb::InitCa { out } => written(identity::init_ca(&out), context),
+        Verb::InitCa { out } => written(authority::init_ca(&out), context),
         Verb::IssueCert { ca, role, name, hosts, out } => {
             let out = out.unwrap_or_else(|| ca.clone());
-            written(identity::issue_cert(&ca, role, &name, &hosts, &out), context)
+            written(authority::issue_cert(&ca, role, &name, &hosts, &out), context)
         }
     }
 }
 
 /// Says which files were written.
-fn written(files: Result<identity::Files, identity::AuthorityError>, context: &Context) -> Result<(), Failure> {
+fn written(files: Result<authority::Files, authority::AuthorityError>, context: &Context) -> Result<(), Failure> {
     #[derive(Serialize)]
     struct CertificatePaths {
         cert: String,

@@ -7,13 +7,11 @@ use clap_complete::Shell;
 use proto::v1::ListJobsRequest;
 
 use crate::{
-    context::Context,
-    diagnosis,
-    failure::Failure,
-    globals::Globals,
+    connection::{context::Context, globals::Globals},
+    failure::{Failure, usage},
     grammar::words::Word,
-    output,
-    targets::{ACTIVE_STATES, FINAL_STATES},
+    tracking::targets::{ACTIVE_STATES, FINAL_STATES},
+    view::output,
 };
 
 /// The longest that a press of Tab waits for the grid, unless a timeout is given.
@@ -64,7 +62,7 @@ pub async fn run(args: &Args, command: &mut Command) -> Result<(), Failure> {
 
 /// Whether the word after these is a job: that of an argument whose value is named `JOB`.
 fn takes_job(command: &Command, words: &[String]) -> bool {
-    let (_, verb) = diagnosis::verb_of(command, words);
+    let (_, verb) = usage::verb_of(command, words);
     let last = words.last().map_or("", String::as_str);
     let is_last = |option: &&Arg| {
         option.get_long().is_some_and(|long| last == format!("--{long}"))
@@ -79,7 +77,7 @@ fn takes_job(command: &Command, words: &[String]) -> bool {
 async fn print_jobs(args: &Args) -> Result<(), Failure> {
     let parser = <crate::Cli as clap::CommandFactory>::command().ignore_errors(true);
     let globals = parser.try_get_matches_from(&args.words).and_then(|matches| Globals::from_arg_matches(&matches));
-    let globals = globals.map_err(|error| Failure::usage("", diagnosis::of(&error).0))?;
+    let globals = globals.map_err(|error| Failure::usage("", usage::of(&error).0))?;
     let context = Context::new(
         Globals { quiet: true, timeout: globals.timeout.or(Some(COMPLETION_TIMEOUT)), ..globals },
         crate::dev::DEFAULT_GRID,

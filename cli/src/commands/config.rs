@@ -1,6 +1,6 @@
 //! `millgrid config`
 
-use crate::{context::Context, failure::Failure};
+use crate::{connection::context::Context, failure::Failure};
 
 /// The verbs of config.
 #[derive(Debug, Clone, clap::Subcommand)]

@@ -9,12 +9,15 @@ use toml_edit::{Array, Table, value};
 use tonic::transport::Uri;
 
 use crate::{
-    config::{self, contexts, origins},
+    connection::{
+        config::{self, contexts, origins},
+        globals::{Globals, given},
+        tunnel,
+    },
     failure::Failure,
-    globals::{Globals, given},
     grammar::words::nearest,
-    output::Formatter,
-    terminal, tunnel,
+    terminal,
+    view::output::Formatter,
 };
 
 /// The verbs of context.

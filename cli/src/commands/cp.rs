@@ -3,10 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use crate::{
-    context::Context,
-    destination,
+    connection::{
+        context::Context,
+        s3::{Location, Store},
+    },
     failure::Failure,
-    s3::{Location, Store},
+    local::destination,
 };
 
 /// Arguments of cp.

@@ -15,10 +15,9 @@ use tokio::{
 use tonic::{Code, transport::Uri};
 
 use crate::{
-    context::Context,
+    connection::{context::Context, s3::Location},
     failure::Failure,
     grammar::{duration, words::Word},
-    s3::Location,
     view::{
         finding::{Finding, Judgement},
         times::{self, certificate_remark, moment},

@@ -5,13 +5,12 @@ mod log;
 use proto::v1::{self, ExplainJobRequest, IndexRange, ListTasksRequest};
 
 use crate::{
-    context::{self, Context},
+    connection::context::{self, Context},
     failure::Failure,
-    globals::Format,
     grammar::selector::Selector,
-    review,
-    submission::missing,
-    view::{explanation::Explanation, rows},
+    submission::missing_file,
+    tracking::details,
+    view::{explanation::Explanation, output::Format, rows},
 };
 
 /// Arguments of explain.
@@ -42,14 +41,14 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
         explanation.log_tail = log::tail(&answer, &grid).await;
         let job = if answer.attempts.is_empty() { None } else { Some(context::job(&grid, job_id).await?) };
         explanation.row = rows::json(&row(&answer, &grid).await?);
-        if let Some(job) = job.as_ref().filter(|job| answer.index.is_none() && review::has_failed_rows(job)) {
-            explanation.shared_values = review::compare(&grid, job).await?.1.findings(job);
+        if let Some(job) = job.as_ref().filter(|job| answer.index.is_none() && details::has_failed_rows(job)) {
+            explanation.shared_values = details::compare(&grid, job).await?.1.findings(job);
         }
         if context.output.format() != Format::Json {
             context.output.one(&explanation, &explanation.id(), || explanation.screen())?;
         }
         if let Some(job) = &job {
-            missing::hint(job, &grid, context).await;
+            missing_file::hint(job, &grid, context).await;
         }
         all.push(explanation);
     }

@@ -5,10 +5,9 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::{
-    context::Context,
+    connection::context::Context,
     failure::Failure,
-    output,
-    view::{Column, Row},
+    view::{Column, Row, output},
 };
 
 /// Arguments of folders.

@@ -12,15 +12,18 @@ use proto::v1::{
 use serde::Serialize;
 
 use crate::{
-    context::{self, Context},
+    connection::{
+        context::{self, Context},
+        s3::{Location, Store},
+    },
     failure::Failure,
-    globals::Format,
     grammar::selector::Selector,
-    output,
-    s3::{Location, Store},
     submission::job_file::export,
-    targets::{ACTIVE_STATES, FINAL_STATES, Targets},
-    view::{self, Column, Row},
+    tracking::targets::{ACTIVE_STATES, FINAL_STATES, Targets},
+    view::{
+        self, Column, Row,
+        output::{self, Format},
+    },
 };
 
 /// The verbs of job.

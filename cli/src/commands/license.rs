@@ -2,7 +2,7 @@
 
 use proto::v1::{ListLicensesRequest, SetLicenseRequest};
 
-use crate::{context::Context, failure::Failure, grammar::numbers, view::license::License};
+use crate::{connection::context::Context, failure::Failure, grammar::numbers, view::license::License};
 
 /// The verbs of license.
 #[derive(Debug, Clone, clap::Subcommand)]

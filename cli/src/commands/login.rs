@@ -12,10 +12,12 @@ use proto::v1::{
 };
 
 use crate::{
-    config::{self, contexts},
-    context::Context,
+    connection::{
+        config::{self, contexts},
+        context::Context,
+        oidc::{self, Browser},
+    },
     failure::Failure,
-    oidc::{self, Browser},
     view::{
         access::Caller,
         times::{local, moment},

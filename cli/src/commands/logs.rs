@@ -6,12 +6,14 @@ use futures::future::try_join_all;
 use proto::v1::{self, ListTasksRequest, LogStream, ReadLogsRequest, TaskState};
 
 use crate::{
-    context::{self, Context},
+    connection::context::{self, Context},
     failure::Failure,
-    follow::{self, Printer, Selection},
-    frames,
     grammar::{duration, pattern::Pattern, selector::Selector},
-    outcome, tail,
+    tracking::{
+        follow::{self, Printer, Selection},
+        tail,
+    },
+    view::{call_frames, outcome},
 };
 
 /// Most tasks that are followed from a list; a whole job is followed by a watch, at any size.
@@ -72,7 +74,7 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
     let mut jobs = Vec::new();
     for selector in &args.selectors {
         let job = context::job(&grid, context::job_id(&grid, selector.job).await?).await?;
-        let function = frames::function(&job).filter(|_| !args.stdout);
+        let function = call_frames::function(&job).filter(|_| !args.stdout);
         jobs.push((selector, job, Selection { function, ..selection.clone() }));
     }
     let (mut whole, mut listed) = (Vec::new(), Vec::new());

@@ -9,13 +9,14 @@ use proto::v1::{self, JobState, ListJobsRequest};
 use tokio::sync::mpsc;
 
 use crate::{
-    board,
-    context::Context,
+    connection::context::Context,
     failure::Failure,
-    globals::Format,
     grammar::{duration, pairs, words},
-    output::PagedList,
-    reported, view,
+    tracking::{live_list, task_reports},
+    view::{
+        self,
+        output::{Format, PagedList},
+    },
 };
 
 /// Rows of a table, unless more are asked for.
@@ -87,7 +88,7 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
     if args.watch {
         let limit = limit.unwrap_or(if table { TABLE_ROWS } else { usize::MAX });
         let ended = watch::run(&grid, request, limit, output).await;
-        return ended.map_err(|failure| board::ended_by_timeout(failure, &grid));
+        return ended.map_err(|failure| live_list::ended_by_timeout(failure, &grid));
     }
     if table {
         // One extra row reveals whether more jobs exist.
@@ -95,7 +96,7 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
         let mut jobs = grid.jobs().list_up_to(request, Some(shown + usize::from(limit.is_none()))).await?;
         let more = jobs.len() > shown;
         jobs.truncate(shown);
-        reported::fill(&grid, &mut jobs).await;
+        task_reports::fill(&grid, &mut jobs).await;
         let rows: Vec<view::job::Job> = jobs.iter().map(view::job::Job::from).collect();
         if rows.is_empty() {
             let all = if args.all { "" } else { "; `millgrid ls --all` includes finished jobs and other users' jobs" };
@@ -123,7 +124,7 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
     let mut pages = pages(grid.clone(), request, FIRST_PAGE, limit.unwrap_or(usize::MAX));
     while let Some(jobs) = pages.recv().await {
         let mut jobs = jobs?;
-        reported::fill(&grid, &mut jobs).await;
+        task_reports::fill(&grid, &mut jobs).await;
         part.add(&jobs.iter().map(view::job::Job::from).collect::<Vec<_>>())?;
     }
     part.end()

@@ -1,7 +1,7 @@
 //! `millgrid pool`
 
 mod chart;
-mod past;
+mod history_trace;
 mod simulate;
 mod trace_file;
 
@@ -12,10 +12,13 @@ use proto::v1::{
 };
 
 use crate::{
-    context::Context,
+    connection::context::Context,
     failure::Failure,
-    grammar::{Malformed, duration, numbers, pairs, resources},
-    submission::build::proto_duration,
+    grammar::{
+        Malformed,
+        duration::{self, proto_duration},
+        numbers, pairs, resources,
+    },
     view::pool::Pool,
 };
 

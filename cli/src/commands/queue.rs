@@ -9,12 +9,13 @@ use proto::v1::{
 
 use self::settings::{Quota, Settings};
 use crate::{
-    context::Context,
+    connection::context::Context,
     failure::Failure,
-    grammar::numbers,
-    output,
-    submission::build::proto_duration,
-    view::queue::{Deleted, FairShare, Queue},
+    grammar::{duration::proto_duration, numbers},
+    view::{
+        output,
+        queue::{Deleted, FairShare, Queue},
+    },
 };
 
 /// The verbs of queue.

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use proto::v1::{IndexRange, Job, JobState, ListTasksRequest, Resources, RetryJobRequest, TaskState};
 
 use crate::{
-    context::{self, Context},
+    connection::context::{self, Context},
     failure::Failure,
     grammar::resources,
-    targets::Targets,
+    tracking::targets::Targets,
     view::counted,
 };
 

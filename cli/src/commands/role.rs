@@ -2,7 +2,7 @@
 
 use proto::v1::{ListRolesRequest, RoleBinding, SetRoleRequest, UserRole};
 
-use crate::{context::Context, failure::Failure, grammar::role::Role, view::access::Binding};
+use crate::{connection::context::Context, failure::Failure, grammar::role::Role, view::access::Binding};
 
 /// The verbs of role.
 #[derive(Debug, Clone, clap::Subcommand)]

@@ -4,15 +4,15 @@ use clap::builder::FalseyValueParser;
 
 use super::submit;
 use crate::{
-    context::Context,
+    connection::context::Context,
     failure::Failure,
-    input,
     submission::{
         build::{self, Positionals, PreparedJob},
-        image, missing,
+        image, missing_file,
         options::Options,
         send,
     },
+    tracking::input,
     view::times::{local, moment},
 };
 
@@ -105,7 +105,7 @@ pub async fn mirror(
         other => other,
     })?;
     let code = submit::finish(&ended, context)?;
-    missing::hint(&ended, &grid, context).await;
+    missing_file::hint(&ended, &grid, context).await;
     Ok(code)
 }
 

@@ -7,12 +7,14 @@ use proto::v1;
 
 pub use self::set::set_from_file;
 use crate::{
-    context::Context,
+    connection::context::Context,
     failure::Failure,
-    globals::Format,
     grammar::{Malformed, duration, moment},
-    output,
-    view::{counted, schedule::Schedule},
+    view::{
+        counted,
+        output::{self, Format},
+        schedule::Schedule,
+    },
 };
 
 /// The verbs of schedule.

@@ -1,6 +1,6 @@
 //! `millgrid schema`
 
-use crate::{failure::Failure, output, submission::job_file};
+use crate::{failure::Failure, submission::job_file, view::output};
 
 /// The verbs of schema.
 #[derive(Debug, Clone, clap::Subcommand)]

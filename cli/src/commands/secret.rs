@@ -2,7 +2,7 @@
 
 use proto::v1::{ListSecretsRequest, SecretGrant, SetSecretRequest};
 
-use crate::{context::Context, failure::Failure, view::access::Secret};
+use crate::{connection::context::Context, failure::Failure, view::access::Secret};
 
 /// The verbs of secret.
 #[derive(Debug, Clone, clap::Subcommand)]

@@ -3,13 +3,16 @@
 use proto::v1::{self, ListTasksRequest};
 
 use crate::{
-    context::{self, Context},
+    connection::context::{self, Context},
     failure::Failure,
-    globals::Format,
     grammar::selector::Selector,
-    output::{self, PagedList},
-    reported, review,
-    view::{self, job::Job, task::Task},
+    tracking::{details, task_reports},
+    view::{
+        self,
+        job::Job,
+        output::{self, Format, PagedList},
+        task::Task,
+    },
 };
 
 /// Tasks of a table.
@@ -66,7 +69,7 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
             failed?;
         } else if selector.tasks.is_empty() {
             let mut job = context::job(&grid, id).await?;
-            reported::fill(&grid, std::slice::from_mut(&mut job)).await;
+            task_reports::fill(&grid, std::slice::from_mut(&mut job)).await;
             let most = if format == Format::Json { usize::MAX } else { TABLE_ROWS };
             let tasks = if with_tasks { tasks(&grid, request, most).await? } else { Vec::new() };
             if by_line {
@@ -135,7 +138,7 @@ async fn screens(args: &Args, found: &[SelectorMatch], grid: &client::Grid, cont
         }
         match found {
             SelectorMatch::Job(job, tasks) => {
-                let review = review::gather(grid, job).await?;
+                let review = details::gather(grid, job).await?;
                 context.output.one(&Job::from(&**job), "", || review.screen(job, context.output.width()))?;
                 if !tasks.is_empty() {
                     output::line("")?;
@@ -152,7 +155,7 @@ async fn screens(args: &Args, found: &[SelectorMatch], grid: &client::Grid, cont
             SelectorMatch::Tasks(tasks) => match tasks.as_slice() {
                 [only] => {
                     context.output.one(&Task::new(only, false), "", || view::task::screen(only))?;
-                    if let Some(words) = reported::of_task(grid, only).await {
+                    if let Some(words) = task_reports::of_task(grid, only).await {
                         output::line(&format!("  progress  {words}"))?;
                     }
                     if args.attempts {

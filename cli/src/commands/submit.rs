@@ -8,18 +8,18 @@ use proto::v1::Job;
 
 use super::wait;
 use crate::{
-    context::{self, Context},
+    connection::context::{self, Context},
     failure::Failure,
-    follow::{self, Selection},
-    globals::Format,
-    nested,
-    outcome::Outcome,
-    output,
-    progress::Progress,
-    submission::{image, missing, send, stdin, workload::Workload},
-    terminal::tell,
+    submission::{image, missing_file, send, stdin, workload::Workload},
+    terminal::{progress::Progress, tell},
+    tracking::{
+        deadlock,
+        follow::{self, Selection},
+    },
     view::{
         self,
+        outcome::Outcome,
+        output::{self, Format},
         times::{local, moment},
     },
 };
@@ -107,11 +107,11 @@ async fn settle(job: &Job, waits: bool, follows: bool, context: &Context, grid: 
         let mut progress = Progress::new(!context.globals.quiet);
         tokio::select! {
             ended = interruptible(job, grid, context, wait::for_job(grid, job.id, |job| progress.see(job))) => ended?,
-            never = crate::reported::tell(grid, std::slice::from_ref(&job.id), context) => match never {},
+            never = crate::tracking::task_reports::tell(grid, std::slice::from_ref(&job.id), context) => match never {},
         }
     };
     let code = finish(&ended, context)?;
-    missing::hint(&ended, grid, context).await;
+    missing_file::hint(&ended, grid, context).await;
     Ok(code)
 }
 
@@ -177,6 +177,6 @@ pub async fn interruptible<T>(
     tokio::select! {
         ended = waiting => ended.map_err(|failure| wait::still_going(failure, &[job.id])),
         () = wait::interrupt() => Err(wait::interrupted(&[job.id])),
-        never = nested::tell(grid, &jobs, context) => match never {},
+        never = deadlock::tell(grid, &jobs, context) => match never {},
     }
 }

@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 
 use super::doctor;
 use crate::{
-    context::Context,
+    connection::context::Context,
     failure::Failure,
-    output, terminal,
-    view::{cluster::Status, job::Job, pool::Pool, queue::Queue, worker::Worker},
+    terminal,
+    view::{cluster::Status, job::Job, output, pool::Pool, queue::Queue, worker::Worker},
 };
 
 const JOB_FIELDS: &str =

@@ -26,11 +26,10 @@ use tokio::{
 };
 
 use crate::{
-    context::{self, Context},
+    connection::context::{self, Context},
     failure::Failure,
     grammar::selector::Selector,
-    signals::Signals,
-    terminal::{self, Sink},
+    terminal::{self, Sink, signals::Signals},
 };
 
 /// The keep-alive interval; a worker kills a command after a minute without one.

@@ -7,10 +7,9 @@ use proto::v1::{CreateTokenRequest, ListTokensRequest, RevokeTokenRequest, UserR
 use serde::Serialize;
 
 use crate::{
-    context::Context,
+    connection::context::Context,
     failure::Failure,
-    grammar::{numbers, pairs},
-    submission::build::proto_duration,
+    grammar::{duration::proto_duration, numbers, pairs},
     view::access::Token,
 };
 

@@ -27,14 +27,11 @@ use tokio::{
 
 use self::model::{Model, Tab};
 use crate::{
-    board::{self, LiveJobList},
-    colour,
-    context::Context,
+    connection::context::Context,
     failure::Failure,
-    globals::Format,
-    output,
-    signals::Signals,
-    terminal,
+    terminal::{self, colour, signals::Signals},
+    tracking::live_list::{self, LiveJobList},
+    view::output::{self, Format},
 };
 
 /// The shortest interval between redraws. A key press redraws at once.
@@ -67,7 +64,7 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     let mut signals = Signals::new(&[libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM])?;
     let mut screen = Screen::enter()?;
     tokio::select! {
-        ended = interact(&mut screen.0, &grid, &model) => ended.map_err(|failure| board::ended_by_timeout(failure, &grid)),
+        ended = interact(&mut screen.0, &grid, &model) => ended.map_err(|failure| live_list::ended_by_timeout(failure, &grid)),
         signal = signals.any() => Ok(128 + signal as u8),
     }
 }
@@ -118,7 +115,7 @@ async fn interact(terminal: &mut DefaultTerminal, grid: &client::Grid, model: &R
             },
             _ = frames.tick() => {
                 let mut model = model.borrow_mut();
-                model.silence = model.heard.and_then(board::silence);
+                model.silence = model.heard.and_then(live_list::silence);
                 if !(take(&mut model.changed) | take(&mut board.borrow_mut().changed)) && model.silence.is_none() {
                     continue;
                 }

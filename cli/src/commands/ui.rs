@@ -14,14 +14,16 @@ use proto::v1::GetCallerRequest;
 use tokio::{net::TcpListener, process::Command, sync::mpsc, time::sleep_until};
 
 use crate::{
-    context::{self, Context},
+    connection::{
+        context::{self, Context},
+        globals::Globals,
+        oidc::Browser,
+    },
+    dashboard::{Access, Server, Session},
     failure::Failure,
-    globals::{Format, Globals},
     grammar::selector::JobRef,
-    oidc::Browser,
-    output,
-    signals::Signals,
-    ui::{Access, Server, Session},
+    terminal::signals::Signals,
+    view::output::{self, Format},
 };
 
 const DEFAULT_PORT: u16 = 7270;

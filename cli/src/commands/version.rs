@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::{failure::Failure, output::Formatter};
+use crate::{failure::Failure, view::output::Formatter};
 
 #[derive(Serialize)]
 struct Version {

@@ -5,19 +5,19 @@ use std::collections::BTreeMap;
 use proto::v1::{Job, ListTasksRequest, Task, WatchJobsRequest};
 
 use crate::{
-    context::{self, Context},
+    connection::context::{self, Context},
     failure::Failure,
-    globals::Format,
     grammar::{
         selector::{JobRef, Selector},
         words::Word,
     },
-    nested,
-    outcome::{self, Outcome},
-    progress::Progress,
-    reported,
-    signals::Signals,
-    view,
+    terminal::{progress::Progress, signals::Signals},
+    tracking::{deadlock, task_reports},
+    view::{
+        self,
+        outcome::{self, Outcome},
+        output::Format,
+    },
 };
 
 /// Jobs that one watch may name.
@@ -84,8 +84,8 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     tokio::select! {
         waited = waiting => waited.map_err(|failure| still_going(failure, &ids))?,
         () = interrupt() => return Err(interrupted(&ids)),
-        never = reported::tell(&grid, &ids, context) => match never {},
-        never = nested::tell(&grid, &ids, context) => match never {},
+        never = task_reports::tell(&grid, &ids, context) => match never {},
+        never = deadlock::tell(&grid, &ids, context) => match never {},
     }
     show(&awaited, &newest, args.any, context)?;
     if args.any_outcome {

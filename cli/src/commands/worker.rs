@@ -2,7 +2,7 @@
 
 use proto::v1::{CordonWorkerRequest, DrainWorkerRequest, GetWorkerRequest, UncordonWorkerRequest};
 
-use crate::{context::Context, failure::Failure, view::worker::Worker};
+use crate::{connection::context::Context, failure::Failure, view::worker::Worker};
 
 /// The verbs of worker.
 #[derive(Debug, Clone, clap::Subcommand)]
@@ -58,7 +58,7 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
             }
             context.output.named(&rows)?;
             let mut sandboxes = rows.iter().filter(|_| context.output.asked().is_none()).filter_map(Worker::sandbox);
-            return sandboxes.try_for_each(|said| crate::output::line(&said));
+            return sandboxes.try_for_each(|said| crate::view::output::line(&said));
         }
         Verb::Drain { names: Names { names }, reason } => {
             for name in names {

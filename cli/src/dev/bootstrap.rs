@@ -11,7 +11,12 @@ use proto::v1::{
 use tokio::time::timeout;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
-use super::{failure::DevError, launch::random_hex, record::COORDINATORS, record::Record, state::State};
+use super::{
+    error::DevError,
+    launch::random_hex,
+    record::{COORDINATORS, Record},
+    state::State,
+};
 
 /// A coordinator on this machine that takes longer than this is asked again.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);

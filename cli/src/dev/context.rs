@@ -1,8 +1,8 @@
 //! The context `dev` in the user's configuration, which is used when no other is chosen.
 
-use super::{failure::DevError, record::Record, state::State};
+use super::{error::DevError, record::Record, state::State};
 use crate::{
-    config::{self, DEV_CONTEXT, contexts},
+    connection::config::{self, DEV_CONTEXT, contexts},
     terminal::tell,
 };
 

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     bootstrap::Members,
-    failure::DevError,
+    error::DevError,
     launch::{self, ChildProcess},
     process::ProcessId,
     record::{Kind, Member, Record, worker_of},

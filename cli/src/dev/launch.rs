@@ -12,7 +12,7 @@ use std::{
 use rustix::fs::Mode;
 
 use super::{
-    failure::DevError,
+    error::DevError,
     process::ProcessId,
     record::{Kind, Member, Record},
     settings::REGION,

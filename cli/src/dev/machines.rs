@@ -6,7 +6,7 @@ use proto::v1::{Capacity, PoolSettings, SetPoolRequest};
 
 use super::{
     control,
-    failure::DevError,
+    error::DevError,
     launch,
     record::{Kind, Member, Record},
     settings::{self, WorkerShare},
@@ -14,7 +14,7 @@ use super::{
     state::State,
     tree, users,
 };
-use crate::{identity::Role, submission::build::proto_duration};
+use crate::{connection::authority::Role, grammar::duration::proto_duration};
 
 /// A machine that is idle this long is stopped. The time is short because a user is watching.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);

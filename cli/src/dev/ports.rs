@@ -2,7 +2,7 @@ use std::net::{Ipv4Addr, TcpListener};
 
 use serde::{Deserialize, Serialize};
 
-use super::{failure::DevError, record::COORDINATORS};
+use super::{error::DevError, record::COORDINATORS};
 
 /// The default base port.
 pub const DEFAULT_BASE: u16 = 7070;

@@ -5,7 +5,7 @@ use tokio::{
     signal::unix::{SignalKind, signal},
 };
 
-use super::failure::DevError;
+use super::error::DevError;
 
 /// Where to serve which folder; the credentials are in the environment, which other users can't read.
 #[derive(Debug, Clone, clap::Args)]

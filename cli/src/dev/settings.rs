@@ -5,7 +5,7 @@ use std::{env, fs, path::PathBuf};
 use serde_json::{Value, json};
 
 use super::{
-    failure::DevError,
+    error::DevError,
     record::{COORDINATORS, Record},
     state::State,
     status::quoted,

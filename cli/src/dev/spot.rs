@@ -9,8 +9,8 @@ use std::{
 use jiff::Timestamp;
 use serde::Serialize;
 
-use super::{failure::DevError, record::Kind, state::State};
-use crate::{files, grammar::duration, terminal::tell};
+use super::{error::DevError, record::Kind, state::State};
+use crate::{grammar::duration, local::files, terminal::tell};
 
 /// The longest notice of a simulated Spot interruption. EC2 gives two minutes.
 const MAX_NOTICE: Duration = Duration::from_secs(24 * 3600);

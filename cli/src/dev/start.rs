@@ -11,7 +11,7 @@ use super::{
     StartArgs,
     bootstrap::Members,
     context,
-    failure::DevError,
+    error::DevError,
     launch::{self, ChildProcess},
     machines,
     ports::{DEFAULT_BASE, Ports},
@@ -23,9 +23,8 @@ use super::{
     stop,
 };
 use crate::{
-    identity::{self, Role},
-    signals::Signals,
-    terminal::tell,
+    connection::authority::{self, Role},
+    terminal::{signals::Signals, tell},
     view::{counted, worker::memory},
 };
 
@@ -143,7 +142,7 @@ fn issue_certificates(state: &State, record: &Record) -> Result<(), DevError> {
     // An authority from an earlier release has no issuing certificates, and is replaced.
     if !ca.join("ca.pem").exists() || !ca.join("c1-issuer.pem").exists() {
         let _ = fs::remove_dir_all(&ca);
-        identity::init_ca(&ca)?;
+        authority::init_ca(&ca)?;
     }
     let coordinators = COORDINATORS.iter().map(|name| (Role::Coordinator, name.to_string(), name.to_string()));
     let issuers = COORDINATORS.iter().map(|name| (Role::Issuer, name.to_string(), format!("{name}-issuer")));
@@ -160,7 +159,7 @@ pub fn issue(ca: &Path, role: Role, name: &str, file: &str) -> Result<(), DevErr
     // Each certificate has its own staging folder, since several may be issued at once.
     let fresh = ca.join(format!("new-{file}"));
     let _ = fs::remove_dir_all(&fresh);
-    let issued = identity::issue_cert(ca, role, name, &[], &fresh)?;
+    let issued = authority::issue_cert(ca, role, name, &[], &fresh)?;
     for (from, end) in [(issued.key, "key"), (issued.cert, "pem")] {
         let to = ca.join(format!("{file}.{end}"));
         fs::rename(from, &to).map_err(DevError::file("write", to))?;

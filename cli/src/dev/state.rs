@@ -9,8 +9,8 @@ use std::{
 use rustix::fs::FlockOperation;
 use walkdir::WalkDir;
 
-use super::{failure::DevError, record::Record};
-use crate::files;
+use super::{error::DevError, record::Record};
+use crate::local::files;
 
 /// Entries that a start may create in the folder before it writes the record.
 const INITIAL_ENTRIES: [&str; 8] =
@@ -241,7 +241,7 @@ fn resolved(path: PathBuf) -> Result<PathBuf, DevError> {
 }
 
 fn default_path() -> Result<PathBuf, DevError> {
-    let folder = crate::user_state::folder();
+    let folder = crate::local::user_state::folder();
     let folder =
         folder.ok_or_else(|| DevError::Other("HOME is not set; choose a directory with --state".to_owned()))?;
     Ok(folder.join("dev"))

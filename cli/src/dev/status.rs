@@ -3,13 +3,13 @@ use std::{fmt::Write, path::Path};
 use serde::Serialize;
 
 use super::{
-    failure::DevError,
+    error::DevError,
     record::{Kind, Member, Record, worker_of},
     settings::REGION,
     state::State,
     tree,
 };
-use crate::{identity::Files, terminal};
+use crate::{connection::authority::Files, terminal};
 
 /// `dev status -o json`.
 #[derive(Debug, Serialize)]

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     context,
-    failure::DevError,
+    error::DevError,
     process::ProcessId,
     record::{Kind, Record},
     state::State,

@@ -1,7 +1,7 @@
 //! `millgrid dev` on other systems than Linux, where workers can't run. It takes the place of `dev.rs`, and has all that the
 //! rest of the program may use of that.
 
-use crate::context::DevGrid;
+use crate::connection::context::DevGrid;
 
 /// Whatever follows `dev`.
 #[derive(Debug, Clone, clap::Args)]

@@ -4,10 +4,10 @@ use std::fs;
 
 use proto::v1::{ListRolesRequest, RoleBinding, SetRoleRequest, UserRole};
 
-use super::{failure::DevError, state::State};
+use super::{error::DevError, state::State};
 use crate::{
+    connection::authority::{self, Files},
     grammar::role::Role,
-    identity::{self, Files},
 };
 
 /// The certificate and key of the user who started the grid, who may do everything.
@@ -20,8 +20,8 @@ pub fn owner(state: &State) -> Files {
 pub async fn find(state: &State, name: &str, role: Role) -> Result<Files, DevError> {
     let folder = state.ca().join("users");
     let known = Files { cert: folder.join(format!("{name}.pem")), key: folder.join(format!("{name}.key")) };
-    let files = match identity::issue_user(&state.ca(), name, &folder) {
-        Err(identity::AuthorityError::Exists(_)) => known,
+    let files = match authority::issue_user(&state.ca(), name, &folder) {
+        Err(authority::AuthorityError::Exists(_)) => known,
         made => made?,
     };
     set_role(state, name, role.into()).await.map_err(|error| {

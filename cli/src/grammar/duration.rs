@@ -71,6 +71,11 @@ pub fn exact(duration: Duration) -> String {
     if written.is_empty() { "0s".to_owned() } else { written }
 }
 
+/// Converts a duration to the API's type.
+pub fn proto_duration(duration: Duration) -> prost_types::Duration {
+    prost_types::Duration { seconds: duration.as_secs() as i64, nanos: duration.subsec_nanos() as i32 }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -35,6 +35,11 @@ pub fn next(time: civil::Time, now: &ZonedDateTime) -> Option<Timestamp> {
     day.to_datetime(time).to_zoned_datetime(now.time_zone().clone()).ok().map(|time| time.timestamp())
 }
 
+/// Converts a point in time to the API's type, whose nanoseconds are never negative.
+pub fn proto_time(time: Timestamp) -> prost_types::Timestamp {
+    prost_types::Timestamp { seconds: time.as_second(), nanos: time.subsec_nanosecond() }.normalized()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -8,7 +8,7 @@ use super::{
     listing::{self, Filter, Line},
     state::{self, States},
 };
-use crate::{context::Context, failure::Failure, getopt::Syntax, output};
+use crate::{connection::context::Context, failure::Failure, submission::sbatch::getopt::Syntax, view::output};
 
 pub(super) const SYNTAX: Syntax = Syntax {
     program: "sacct",
@@ -61,7 +61,7 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let mut users = given.list("user");
     // The default is the caller's own jobs of today.
     if users.is_empty() && selectors.is_empty() && !given.flag("allusers") {
-        users.push(crate::local_user::name());
+        users.push(crate::local::user::name());
     }
     let now = ZonedDateTime::now();
     let time = |text: Option<String>| text.map(|text| moment(&text, &now)).transpose();

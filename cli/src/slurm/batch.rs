@@ -1,10 +1,10 @@
 //! `sbatch`: submits a script with the surroundings that it has in Slurm.
 
-mod asked;
+mod request;
 mod script;
 
 pub use self::{
-    asked::{BatchRequest, Streams},
+    request::{BatchRequest, Streams},
     script::Script,
 };
 
@@ -17,16 +17,16 @@ use proto::{
 use super::{environment, listing, wrapper};
 use crate::{
     commands::wait,
-    context::Context,
+    connection::context::Context,
     failure::Failure,
     grammar::array,
-    output,
     submission::{
         build::{self, Positionals, PreparedJob},
         sbatch::{self, Header, SYNTAX},
         send,
     },
     terminal::tell,
+    view::output,
 };
 
 /// The exit code for an option that can't be read.

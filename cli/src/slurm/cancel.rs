@@ -9,10 +9,10 @@ use super::{
     state::States,
 };
 use crate::{
-    context::Context,
+    connection::context::Context,
     failure::Failure,
-    getopt::Syntax,
     grammar::selector::{JobRef, Selector},
+    submission::sbatch::getopt::Syntax,
     terminal::tell,
 };
 
@@ -41,7 +41,7 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let mut users = given.list("user");
     let states = given.take("state");
     if given.flag("me") {
-        users.push(crate::local_user::name());
+        users.push(crate::local::user::name());
     }
     // All of a job is ended at once, its script and its steps.
     given.pass("batch full verbose ctld hurry");
@@ -60,7 +60,7 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     if filtered {
         // Without users or job ids, only the caller's jobs are selected.
         if users.is_empty() && selectors.is_empty() {
-            users.push(crate::local_user::name());
+            users.push(crate::local::user::name());
         }
         let whole = states.is_none() && selectors.is_empty();
         let states = states.map_or(Ok(States::unended()), |states| States::parse(&states))?;

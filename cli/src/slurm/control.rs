@@ -12,16 +12,16 @@ use tonic::Code;
 
 use super::{step, wrapper::REQUEUE};
 use crate::{
-    context::Context,
+    connection::context::Context,
     failure::Failure,
-    getopt::Syntax,
     grammar::{
+        duration::proto_duration,
         selector::{JobRef, Selector},
         slurm,
     },
-    output,
-    submission::build::proto_duration,
+    submission::sbatch::getopt::Syntax,
     terminal::tell,
+    view::output,
 };
 
 pub(super) const SYNTAX: Syntax = Syntax {

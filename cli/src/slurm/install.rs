@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::NAMES;
-use crate::{context::Context, failure::Failure, files, output};
+use crate::{connection::context::Context, failure::Failure, local::files, view::output};
 
 /// The verbs of slurm.
 #[derive(Debug, Clone, clap::Subcommand)]

@@ -2,7 +2,7 @@
 
 use std::iter::repeat_n;
 
-use crate::{failure::Failure, output};
+use crate::{failure::Failure, view::output};
 
 /// A column of a listing.
 pub trait Field: Copy {

@@ -16,14 +16,14 @@ use tonic::Code;
 
 use super::state::{self, State, States};
 use crate::{
-    context,
+    connection::context,
     failure::Failure,
     grammar::{
+        moment::proto_time,
         selector::{JobRef, Selector},
         slurm,
     },
-    submission::build::proto_time,
-    targets::{ACTIVE_STATES, FINAL_STATES},
+    tracking::targets::{ACTIVE_STATES, FINAL_STATES},
     view::times::moment,
 };
 
@@ -140,7 +140,7 @@ pub fn selectors(ids: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Vec<S
 
 /// All lines, by the jobs' numbers.
 pub async fn lines(grid: &client::Grid, filter: &Filter) -> Result<Vec<Line>, Failure> {
-    let (own, me) = (crate::local_user::name(), caller(grid).await);
+    let (own, me) = (crate::local::user::name(), caller(grid).await);
     let is_mine = |job: &Job| me.as_deref() == Some(job.owner.as_str());
     let user = |job: &Job| if is_mine(job) && !own.is_empty() { own.clone() } else { job.owner.clone() };
     // If only the caller's jobs are wanted, the grid can do the filtering.

@@ -5,7 +5,11 @@ use std::collections::BTreeMap;
 use proto::v1::{Queue, Worker, WorkerState};
 
 use super::layout::{self, Cell, Field, Letters};
-use crate::{context::Context, failure::Failure, getopt::Syntax, submission::sbatch::GPU_MODEL_LABEL};
+use crate::{
+    connection::context::Context,
+    failure::Failure,
+    submission::sbatch::{GPU_MODEL_LABEL, getopt::Syntax},
+};
 
 pub(super) const SYNTAX: Syntax = Syntax {
     program: "sinfo",

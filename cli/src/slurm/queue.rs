@@ -10,7 +10,7 @@ use super::{
     listing::{self, Filter, Line},
     state::{self, States},
 };
-use crate::{context::Context, failure::Failure, getopt::Syntax, output};
+use crate::{connection::context::Context, failure::Failure, submission::sbatch::getopt::Syntax, view::output};
 
 pub(super) const SYNTAX: Syntax = Syntax {
     program: "squeue",
@@ -65,7 +65,7 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let mut users = given.list("users");
     let (names, partitions) = (given.list("name"), given.list("partition"));
     if given.flag("me") {
-        users.push(crate::local_user::name());
+        users.push(crate::local::user::name());
     }
     let spread = given.flag("array") | given.flag("array-unique");
     let headers = !given.flag("noheader");

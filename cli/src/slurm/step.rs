@@ -21,10 +21,12 @@ use super::{
 };
 use crate::{
     commands::run,
-    context::Context,
+    connection::context::Context,
     failure::Failure,
-    getopt::{ParsedArgs, Syntax},
-    submission::sbatch::variables::per_node,
+    submission::sbatch::{
+        getopt::{ParsedArgs, Syntax},
+        variables::per_node,
+    },
     terminal::tell,
 };
 

@@ -22,7 +22,7 @@ use proto::{
 };
 
 use self::{content::Content, listing::Listing};
-use crate::{context::Context, failure::Failure, progress, view};
+use crate::{connection::context::Context, failure::Failure, terminal::progress, view};
 
 /// An archive of this size gets a note when it is uploaded.
 const NOTABLE_BYTES: u64 = 16 << 20;

@@ -4,7 +4,6 @@ use std::{
     collections::BTreeMap,
     env, fs,
     path::{Path, PathBuf},
-    time::Duration,
 };
 
 use bytes::Bytes;
@@ -28,13 +27,15 @@ use super::{
 };
 use crate::{
     failure::Failure,
-    files,
     grammar::{
+        duration::proto_duration,
+        moment::proto_time,
         needs::DEFAULT_CPU_MILLI,
         pairs::Variable,
         selector::JobRef,
         staging::{self, StagedInput},
     },
+    local::files,
 };
 
 /// Bytes of a local file, pipe or device that the coordinators keep with a job. A larger file goes to S3.
@@ -352,16 +353,6 @@ fn default_name(script: Option<&Script>, command: &[String]) -> String {
     let base = name.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
     // A name belongs to the job, for which a task's placeholder has no value.
     if base.is_empty() || !proto::template::placeholders(base).is_empty() { "job".to_owned() } else { base.to_owned() }
-}
-
-/// Converts a duration to the API's type.
-pub fn proto_duration(duration: Duration) -> prost_types::Duration {
-    prost_types::Duration { seconds: duration.as_secs() as i64, nanos: duration.subsec_nanos() as i32 }
-}
-
-/// Converts a point in time to the API's type, whose nanoseconds are never negative.
-pub fn proto_time(time: Timestamp) -> prost_types::Timestamp {
-    prost_types::Timestamp { seconds: time.as_second(), nanos: time.subsec_nanosecond() }.normalized()
 }
 
 #[cfg(test)]

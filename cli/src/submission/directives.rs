@@ -3,7 +3,7 @@
 use clap::{Args, FromArgMatches, builder::Resettable};
 
 use super::{options::Options, sbatch};
-use crate::{diagnosis, excerpt, failure::Failure};
+use crate::failure::{Failure, excerpt, usage};
 
 /// The prefix of a directive.
 const PREFIX: &str = "#MILLGRID";
@@ -57,7 +57,7 @@ fn options(words: &[String]) -> Result<Options, (String, String)> {
     // Environment variables override a script's options later, so they are not read here.
     let command = Options::augment_args(command).mut_args(|argument| argument.env(Resettable::Reset));
     let matches = command.try_get_matches_from(words).and_then(|matches| Options::from_arg_matches(&matches));
-    matches.map_err(|error| diagnosis::of(&error))
+    matches.map_err(|error| usage::of(&error))
 }
 
 #[cfg(test)]

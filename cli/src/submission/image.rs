@@ -4,7 +4,7 @@ use std::path::{Path, absolute};
 
 use proto::{image::Reference, secrets, v1};
 
-use crate::{context::Context, failure::Failure, grammar::Malformed};
+use crate::{connection::context::Context, failure::Failure, grammar::Malformed};
 
 /// The image of a job, and where the job departs from the image's configuration.
 #[derive(Debug, Clone, Default, clap::Args)]

@@ -76,9 +76,9 @@ pub struct Flow {
 
 /// Reads a file, `-` being stdin. `above` are options of the command line, `queue` is the configuration's.
 pub fn read(path: &Path, set: &[(String, String)], above: &Options, queue: Option<&str>) -> Result<Flow, Failure> {
-    let name = crate::text::name(path);
-    let text =
-        crate::text::read_bounded(path, MAX_BYTES).map_err(|error| Failure::file("read the job file", path, &error))?;
+    let name = crate::local::text::name(path);
+    let text = crate::local::text::read_bounded(path, MAX_BYTES)
+        .map_err(|error| Failure::file("read the job file", path, &error))?;
     if text.len() > MAX_BYTES {
         return Err(Failure::usage("", format!("{name}: more than 64 MiB")).hint("split it into several files"));
     }

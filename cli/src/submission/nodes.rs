@@ -7,10 +7,12 @@ use proto::{
     v1::{JobSpec, Launch},
 };
 
-use super::build::proto_duration;
 use crate::{
     failure::Failure,
-    grammar::{Malformed, duration},
+    grammar::{
+        Malformed,
+        duration::{self, proto_duration},
+    },
 };
 
 /// The number of a job's nodes, and how its command starts on them.

@@ -2,10 +2,12 @@
 
 use proto::v1::{Cause, RetryPolicy, RetryRule};
 
-use super::build::proto_duration;
 use crate::{
     failure::Failure,
-    grammar::retrying::{self, Backoff, MemoryGrowth, RetryOn},
+    grammar::{
+        duration::proto_duration,
+        retrying::{self, Backoff, MemoryGrowth, RetryOn},
+    },
 };
 
 /// The options that select and delay retries. `--retries` sets their number.

@@ -27,7 +27,10 @@ use super::{
     overwrites::Overwrites,
     placeholders,
 };
-use crate::{failure::Failure, sheet::Origin, text};
+use crate::{
+    failure::Failure,
+    local::{sheet::Origin, text},
+};
 
 /// Chunks of one job: 1 GiB.
 const MAX_CHUNKS: usize = proto::limits::BLOBS_OF_A_JOB;

@@ -1,5 +1,6 @@
 //! Slurm's options for a job. `sbatch`, `srun` and `submit` all read them here.
 
+pub mod getopt;
 mod header;
 mod placement;
 mod request;

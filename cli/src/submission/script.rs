@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::{directives, options::Options, sbatch};
-use crate::{failure::Failure, files};
+use crate::{failure::Failure, local::files};
 
 /// The mark that some editors put in front of UTF-8 text. No interpreter's line begins with it.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";

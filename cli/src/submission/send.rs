@@ -8,7 +8,7 @@ use proto::v1::{
 };
 
 use super::{archive::Archives, build::PreparedJob, placeholders, upload};
-use crate::{context, failure::Failure, grammar::selector::JobRef};
+use crate::{connection::context, failure::Failure, grammar::selector::JobRef};
 
 /// Submits one job.
 pub async fn send(

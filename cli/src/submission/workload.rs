@@ -6,7 +6,7 @@ use super::{
     options::Options,
     send,
 };
-use crate::{context::Context, failure::Failure};
+use crate::{connection::context::Context, failure::Failure};
 
 /// A command, a script or a job file, and the options of its jobs.
 #[derive(Debug, Clone, clap::Args)]

@@ -8,7 +8,7 @@ use super::{
     Column, Row, or_dash, text,
     times::{Moment, local, moment},
 };
-use crate::{grammar::words::Word, outcome};
+use crate::{grammar::words::Word, view::outcome};
 
 /// A task's progress: the number of an attempt, and a step of it. Later events of a task compare greater.
 pub type Position = (u32, u8);

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use proto::v1::{Cause, FailureGroup, Job, JobSpec, JobState, Resources, Task, TaskCounts, TaskState};
 use unicode_width::UnicodeWidthStr;
 
-use super::review::JobDetails;
+use super::details::JobDetails;
 
 /// A time whose age reads the same for half an hour.
 pub fn days_ago() -> Option<prost_types::Timestamp> {

@@ -237,7 +237,7 @@ pub fn facts(job: &v1::Job) -> Vec<(&'static str, String)> {
     for (name, words) in view.spec.iter().flat_map(Spec::lines) {
         line(name, words);
     }
-    if let Some(function) = crate::frames::function(job) {
+    if let Some(function) = crate::view::call_frames::function(job) {
         line("function", function);
     } else if let Some(spec) = &job.spec {
         let words = spec.command.iter().map(String::as_str);

@@ -7,7 +7,7 @@ use super::{
     explanation::Reason,
     times::{Moment, from_now, local, moment, seconds},
 };
-use crate::submission::preview::FirstTask;
+use crate::view::preview::FirstTask;
 
 /// A plan as JSON has it.
 #[derive(Debug, Serialize)]

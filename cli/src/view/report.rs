@@ -7,8 +7,8 @@ use proto::v1::{Job, Task};
 
 pub use self::timeline::MAX_BARS;
 use super::{
+    details::{self, JobDetails},
     job,
-    review::{self, JobDetails},
     times::local,
 };
 use crate::terminal;
@@ -18,7 +18,7 @@ const MAX_TEXT: usize = 4000;
 
 /// The page. `tasks` are the first of the array, with their attempts.
 pub fn page(job: &Job, review: &JobDetails, tasks: &[Task], now: Timestamp) -> String {
-    let title = escaped(&review::title(job, None).replace("  ", " · "));
+    let title = escaped(&details::title(job, None).replace("  ", " · "));
     let mut used = review.usage.facts(job);
     let (cost, facts): (Vec<_>, Vec<_>) = job::facts(job).into_iter().partition(|(name, _)| *name == "cost");
     used.push(cost.into_iter().next().unwrap_or(("cost", "unknown: nothing ran on a machine with a price".to_owned())));
@@ -57,8 +57,8 @@ fn table(facts: &[(&str, String)]) -> String {
 
 fn failures(job: &Job, review: &JobDetails) -> String {
     let mut parts = Vec::new();
-    for group in review::largest_first(job) {
-        parts.push(format!("<p>{}</p>", escaped(&review::failure(group))));
+    for group in details::largest_first(job) {
+        parts.push(format!("<p>{}</p>", escaped(&details::failure(group))));
         let sample = review.sample(job, group);
         if !sample.is_empty() {
             parts.push(format!("<pre>{}</pre>", escaped(&sample.join("\n"))));

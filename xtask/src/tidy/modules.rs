@@ -1,5 +1,5 @@
 //! The files of the coordinator's core import one another in no circle and keep their state to themselves, so that each
-//! can be read and changed alone. The CLI has two layers, and no import cycle between its top-level modules.
+//! can be read and changed alone. The CLI's directories form layers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,8 +10,18 @@ const CLI: &str = "cli/src/";
 /// The directories that this module checks.
 pub const DIRECTORIES: [&str; 2] = [CORE, CLI];
 
-/// The top layer of the CLI, with `lib.rs`.
-const CLI_TOP: [&str; 3] = ["commands", "slurm", "dev"];
+/// The CLI's directories, lowest layer first. Each imports only from lower layers.
+const CLI_LAYERS: [&[&str]; 9] = [
+    &["grammar", "terminal"],
+    &["failure"],
+    &["local", "view"],
+    &["connection"],
+    &["tracking"],
+    &["submission"],
+    &["dashboard", "dev", "installer"],
+    &["commands"],
+    &["slurm", "main"],
+];
 
 /// The structs that may have public fields: arguments and answers, not state.
 const RECORDS: [&str; 16] = [
@@ -59,32 +69,22 @@ pub fn circles(sources: &[Source]) -> Vec<Broken> {
     broken
 }
 
-/// The files of the CLI's lower layer that import from its top layer. Tests may.
+/// The files of the CLI that belong to no layer, or import from a layer that is not below theirs. Tests may.
 pub fn cli_layers(sources: &[Source]) -> Vec<Broken> {
     let modules = modules(sources, CLI);
-    let is_top = |name: &Name| name.first().is_none_or(|first| CLI_TOP.contains(first));
+    // `lib.rs` has the parser and the runtime, which the commands share.
+    let directory = |name: &Name| name.first().map_or("commands".to_owned(), ToString::to_string);
+    let layer = |name: &Name| CLI_LAYERS.iter().position(|layer| layer.contains(&directory(name).as_str()));
     let mut broken = Vec::new();
-    for (_, module) in modules.iter().filter(|(name, _)| !is_top(name) && !name.contains(&"tests")) {
-        for import in module.imports.iter().filter(|import| is_top(import)) {
-            let problem = format!("it imports {}: move the shared code to a lower module", modules[import].path);
-            broken.push(Broken { place: module.path.to_owned(), problem });
+    for (name, module) in modules.iter().filter(|(name, _)| !name.is_empty() && !name.contains(&"tests")) {
+        let mut report = |problem: String| broken.push(Broken { place: module.path.to_owned(), problem });
+        if layer(name).is_none() {
+            report("it belongs to no layer: move it into one of the CLI's directories".to_owned());
         }
-    }
-    broken
-}
-
-/// The imports that close a cycle between two top-level modules of the CLI.
-pub fn cli_cycles(sources: &[Source]) -> Vec<Broken> {
-    let mut modules = modules(sources, CLI);
-    // `lib.rs` is the parent of all modules, and completion needs its parser. `cli_layers` limits who may import it.
-    modules.values_mut().for_each(|module| module.imports.retain(|import| !import.is_empty()));
-    let mut broken = Vec::new();
-    for (name, module) in &modules {
-        for import in module.imports.iter().filter(|import| import.first() != name.first()) {
-            if reach(&modules, import).contains(name) {
-                let problem = format!("it imports {}, which leads back to it", modules[import].path);
-                broken.push(Broken { place: module.path.to_owned(), problem });
-            }
+        for import in
+            module.imports.iter().filter(|import| directory(import) != directory(name) && layer(import) >= layer(name))
+        {
+            report(format!("it imports {}: move the shared code to a lower layer", modules[import].path));
         }
     }
     broken
@@ -247,23 +247,18 @@ mod tests {
     }
 
     #[test]
-    fn only_the_top_layer_of_the_cli_imports_from_it() {
+    fn the_cli_imports_only_from_lower_layers() {
         let files = [
             ("lib", "use crate::commands::run;"),
             ("commands/run", "use crate::view;"),
             ("slurm", "use crate::commands::run;"),
-            ("table", "use crate::Cli;"),
+            ("loose", ""),
+            ("local", "use crate::view;"),
+            ("terminal", "use crate::Cli;"),
             ("view", "use crate::commands::run::Args;"),
             ("view/tests", "use crate::slurm;"),
         ];
-        check_in(CLI, cli_layers, &files, &["table", "view"]);
-    }
-
-    #[test]
-    fn a_cycle_in_the_cli_must_stay_within_one_top_level_module() {
-        let files = |job| [("table", "use crate::view::Row;"), ("view", "use self::job::Job;"), ("view/job", job)];
-        check_in(CLI, cli_cycles, &files("use super::Row;"), &[]);
-        check_in(CLI, cli_cycles, &files("use crate::table;"), &["table", "view/job"]);
+        check_in(CLI, cli_layers, &files, &["local", "loose", "terminal", "view"]);
     }
 
     #[test]

@@ -5,7 +5,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use client::Answer;
 use proto::v1::{ReadAuditRequest, cluster_service_client::ClusterServiceClient};
 
-use crate::{context::Context, failure::Failure, globals::Format, output::PagedList, view::audit::Action};
+use crate::{
+    connection::context::Context,
+    failure::Failure,
+    view::{
+        audit::Action,
+        output::{Format, PagedList},
+    },
+};
 
 /// Shows the audit log.
 pub async fn run(since: Option<Duration>, owner: String, context: &Context) -> Result<(), Failure> {

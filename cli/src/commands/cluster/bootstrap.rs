@@ -6,7 +6,7 @@ use futures::future::join_all;
 use proto::v1::{BootstrapRequest, GetMemberRequest, Member};
 use serde::Serialize;
 
-use crate::{context::Context, failure::Failure};
+use crate::{connection::context::Context, failure::Failure};
 
 /// The time within which an existing cluster contacts a coordinator that it misses.
 const DISCOVERY_DELAY: Duration = Duration::from_secs(3);

@@ -10,7 +10,11 @@ use millgrid_aws::{Access, CallError, configured_endpoint, root_cause};
 use tokio::time::timeout;
 
 use super::CALL_TIMEOUT;
-use crate::{context::Context, failure::Failure, s3::Location, view::finding::Finding};
+use crate::{
+    connection::{context::Context, s3::Location},
+    failure::Failure,
+    view::finding::Finding,
+};
 
 const IMDS_VARIABLE: &str = "AWS_EC2_METADATA_SERVICE_ENDPOINT";
 const STS_VARIABLE: &str = "AWS_ENDPOINT_URL_STS";

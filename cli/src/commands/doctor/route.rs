@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use super::{CALL_TIMEOUT, ask, host_of};
-use crate::{context::Context, view::finding::Finding};
+use crate::{connection::context::Context, view::finding::Finding};
 
 /// Connections to a load balancer. By chance they miss one of three coordinators once in 5,000 runs.
 const PROBES: usize = 24;
@@ -44,7 +44,8 @@ pub async fn balancer(settings: &client::Settings, endpoint: &str) -> Option<Fin
 
 /// Whether connections outlast the silence between two keep-alives; `None` if none can be made.
 pub async fn idle(context: &Context) -> Option<Finding> {
-    let urls = context.config.endpoints.iter().filter(|endpoint| !endpoint.starts_with(crate::tunnel::SCHEME));
+    let urls =
+        context.config.endpoints.iter().filter(|endpoint| !endpoint.starts_with(crate::connection::tunnel::SCHEME));
     let tries = urls.map(|endpoint| async move { Some((lasts(endpoint).await?, endpoint)) });
     let (lasted, endpoint) = join_all(tries).await.into_iter().flatten().min()?;
     let (name, silence) = ("keep-alive", format!("the {} s between two keep-alives", HEARTBEAT_GAP.as_secs()));

@@ -6,9 +6,9 @@ use proto::v1::{Explanation, LogStream, ReadLogsRequest, TaskState};
 use tokio::time::Instant;
 
 use crate::{
-    context,
-    frames::{self, FrameDecoder},
-    tail,
+    connection::context,
+    tracking::tail,
+    view::call_frames::{self, FrameDecoder},
 };
 
 /// Lines of both streams together.
@@ -35,7 +35,7 @@ pub async fn tail(explanation: &Explanation, grid: &client::Grid) -> Option<Stri
     let grid = grid.until(grid.deadline().map_or(until, |deadline| deadline.min(until)));
     let read = async |stream| Some(tail::read(&grid, &request, stream, LINES).await.ok()?.content);
     let (mut stdout, stderr) = (read(LogStream::Stdout).await?, read(LogStream::Stderr).await?);
-    if let Some(function) = frames::function(&context::job(&grid, explanation.job_id).await.ok()?) {
+    if let Some(function) = call_frames::function(&context::job(&grid, explanation.job_id).await.ok()?) {
         let mut frames = FrameDecoder::new(&function);
         stdout = [frames.piece(&stdout), frames.finish()].concat();
     }

@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 use proto::v1::{IndexRange, ListTasksRequest, WatchJobsRequest};
 
 use crate::{
-    board,
-    context::{self, Context},
+    connection::context::{self, Context},
     failure::Failure,
     grammar::selector::Selector,
-    output::PagedList,
-    view::event::{Event, Position},
+    tracking::live_list,
+    view::{
+        event::{Event, Position},
+        output::PagedList,
+    },
 };
 
 /// Most tasks whose events are listed: all have to be in memory to be sorted.
@@ -50,7 +52,7 @@ pub async fn run(Args { selector, watch }: Args, grid: &client::Grid, context: &
     let is_selected =
         |index: &u64| selector.tasks.is_empty() || proto::ranges::ordinal_of(&selector.tasks, *index).is_some();
     loop {
-        let message = watch.next().await.map_err(|error| board::ended_by_timeout(error.into(), grid))?;
+        let message = watch.next().await.map_err(|error| live_list::ended_by_timeout(error.into(), grid))?;
         // A watch joins changes; the records of the attempts have each step.
         let changed = message.tasks.iter().map(|task| task.index).filter(is_selected);
         let changed: Vec<_> = changed.map(|index| IndexRange { first: index, last: index, step: 1 }).collect();

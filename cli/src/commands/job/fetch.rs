@@ -7,11 +7,13 @@ use futures::{StreamExt, TryStreamExt, stream};
 use super::{Object, published};
 use crate::{
     commands::wait,
-    context::{self, Context},
-    destination,
+    connection::{
+        context::{self, Context},
+        s3::Location,
+    },
     failure::Failure,
     grammar::selector::Selector,
-    s3::Location,
+    local::destination,
     view::counted,
 };
 

@@ -6,11 +6,11 @@ use proto::v1::ListTasksRequest;
 
 use crate::{
     commands::show,
-    context::{self, Context},
+    connection::context::{self, Context},
     failure::Failure,
     grammar::selector::JobRef,
-    output, review,
-    view::report,
+    tracking::details,
+    view::{output, report},
 };
 
 /// Arguments of job report.
@@ -28,7 +28,7 @@ pub struct Args {
 pub async fn run(args: Args, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {
     let job = context::job(grid, context::job_id(grid, args.job).await?).await?;
     let request = ListTasksRequest { job_id: job.id, attempts: true, ..Default::default() };
-    let (review, tasks) = tokio::try_join!(review::gather(grid, &job), show::tasks(grid, request, report::MAX_BARS))?;
+    let (review, tasks) = tokio::try_join!(details::gather(grid, &job), show::tasks(grid, request, report::MAX_BARS))?;
     let page = report::page(&job, &review, &tasks, jiff::Timestamp::now());
     if args.html.as_os_str() == "-" {
         output::document(&page)?;

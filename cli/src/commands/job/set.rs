@@ -5,11 +5,10 @@ use std::time::Duration;
 use proto::v1::SetJobRequest;
 
 use crate::{
-    context::Context,
+    connection::context::Context,
     failure::Failure,
-    grammar::numbers,
-    submission::build::proto_duration,
-    targets::{ACTIVE_STATES, Targets},
+    grammar::{duration::proto_duration, numbers},
+    tracking::targets::{ACTIVE_STATES, Targets},
 };
 
 /// Arguments of set.

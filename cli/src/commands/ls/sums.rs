@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use proto::v1::{self, ListJobsRequest};
 
-use crate::{context::Context, failure::Failure, view::cost::Sum};
+use crate::{connection::context::Context, failure::Failure, view::cost::Sum};
 
 /// The key by which jobs are grouped.
 #[derive(Debug, Clone, PartialEq, Eq)]

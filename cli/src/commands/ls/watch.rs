@@ -12,13 +12,13 @@ use proto::v1::{GetJobRequest, Job, ListJobsRequest};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    board::{self, LiveJobList},
-    colour,
     failure::Failure,
-    globals::Format,
-    outcome,
-    output::{Formatter, PagedList},
-    terminal, view,
+    terminal::{self, colour},
+    tracking::live_list::{self, LiveJobList},
+    view::{
+        self, outcome,
+        output::{Format, Formatter, PagedList},
+    },
 };
 
 /// The interval between redraws of the table.
@@ -46,7 +46,7 @@ pub async fn run(grid: &client::Grid, filter: ListJobsRequest, limit: usize, out
         }
     };
     tokio::select! {
-        Err(error) = board::follow(grid, &filter, limit, &board) => Err(error.into()),
+        Err(error) = live_list::follow(grid, &filter, limit, &board) => Err(error.into()),
         failed = draw(&board, &heard, output) => failed,
         never = probing => never,
     }
@@ -67,7 +67,7 @@ async fn draw(board: &RefCell<LiveJobList>, heard: &Cell<Instant>, output: Forma
         let room = size.lines.saturating_sub(3);
         let rows: Vec<_> = board.jobs().take(room).map(view::job::Job::from).collect();
         let more = board.more || board.jobs().nth(room).is_some();
-        let status = board::silence(heard.get()).unwrap_or_else(|| match more {
+        let status = live_list::silence(heard.get()).unwrap_or_else(|| match more {
             true => format!("watching the newest {}; Ctrl-C ends", rows.len()),
             false => "watching; Ctrl-C ends".to_owned(),
         });
@@ -93,7 +93,7 @@ async fn lines(
     limit: usize,
     mut part: PagedList,
 ) -> Result<(), Failure> {
-    let mut watch = board::watch(grid, filter);
+    let mut watch = live_list::watch(grid, filter);
     let mut written = PrintedJobs::default();
     let mut write = |written: &mut PrintedJobs, jobs: &[Job]| {
         part.add(&jobs.iter().filter(|job| written.is_news(job, filter)).map(view::job::Job::from).collect::<Vec<_>>())
@@ -127,8 +127,8 @@ struct PrintedJobs(BTreeMap<u64, (u64, bool)>);
 impl PrintedJobs {
     /// Whether the job is due a line, which then counts as written.
     fn is_news(&mut self, job: &Job, filter: &ListJobsRequest) -> bool {
-        if !board::matches(filter, job) {
-            return self.0.remove(&job.id).is_some() || board::concerns(filter, job);
+        if !live_list::matches(filter, job) {
+            return self.0.remove(&job.id).is_some() || live_list::concerns(filter, job);
         }
         if self.0.len() >= REMEMBERED_JOBS {
             self.0.pop_first();

@@ -6,14 +6,13 @@ use indicatif::ProgressFinish;
 use pool_sim::{Outcome, Policy, Terms, Trace};
 use proto::v1::{self, Capacity, GetPoolRequest};
 
-use super::{Idle, chart, past, trace_file};
+use super::{Idle, chart, history_trace, trace_file};
 use crate::{
-    context::Context,
+    connection::context::Context,
     failure::Failure,
-    globals::Format,
     grammar::{duration, numbers, resources},
-    progress,
-    view::{counted, forecast::Forecast, worker::cpus},
+    terminal::progress,
+    view::{counted, forecast::Forecast, output::Format, worker::cpus},
 };
 
 /// The default memory of a machine, large enough for any task.
@@ -89,7 +88,7 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
     };
     let trace = match (&args.trace, args.history) {
         (Some(path), _) => trace_file::read(path, context)?,
-        (None, Some(since)) => past::trace(&context.grid()?, since).await?,
+        (None, Some(since)) => history_trace::trace(&context.grid()?, since).await?,
         (None, None) => {
             return Err(Failure::usage("trace", "a trace is needed")
                 .hint("pass `--trace jobs.csv`, or `--history 30d` for the jobs of this grid"));

@@ -10,11 +10,13 @@ use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 use pool_sim::{COLUMNS, Job, MOST_JOBS, Malformed, Trace};
 
 use crate::{
-    context::Context,
+    connection::context::Context,
     failure::Failure,
     grammar::slurm,
-    sheet::{FormatOptions, Origin, Sheet},
-    text,
+    local::{
+        sheet::{FormatOptions, Origin, Sheet},
+        text,
+    },
 };
 
 /// Bytes of a trace, compressed or not.

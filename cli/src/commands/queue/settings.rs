@@ -4,10 +4,7 @@ use std::time::Duration;
 
 use proto::v1::{Placement, QueueSettings, QuotaSettings};
 
-use crate::{
-    grammar::{Malformed, numbers},
-    submission::build::proto_duration,
-};
+use crate::grammar::{Malformed, duration::proto_duration, numbers};
 
 /// Options of create and set; what isn't named stays as it is.
 #[derive(Debug, Clone, Default, clap::Args)]

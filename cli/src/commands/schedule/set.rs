@@ -5,10 +5,10 @@ use std::time::Duration;
 use proto::v1::{Overlap, SetScheduleRequest};
 
 use crate::{
-    context::Context,
+    connection::context::Context,
     failure::Failure,
-    grammar::duration,
-    submission::{build::proto_duration, job_file::Flow, send, workload::Workload},
+    grammar::duration::{self, proto_duration},
+    submission::{job_file::Flow, send, workload::Workload},
     view::schedule::Schedule,
 };
 

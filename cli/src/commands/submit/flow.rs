@@ -7,11 +7,10 @@ use proto::v1::Job;
 use super::{Args, announce, plan, settle};
 use crate::{
     commands::{schedule, wait},
-    context::Context,
+    connection::context::Context,
     failure::Failure,
-    globals::Format,
     submission::{job_file::Flow, send},
-    view,
+    view::{self, output::Format},
 };
 
 /// Submits what the file says, and waits if asked to.

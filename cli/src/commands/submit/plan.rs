@@ -1,12 +1,14 @@
 //! `--plan`: what would become of jobs. Nothing is stored or submitted.
 
 use crate::{
-    context::Context,
+    connection::context::Context,
     failure::Failure,
-    globals::Format,
-    output,
-    submission::{job_file::Flow, preview, send},
-    view::plan::Plan,
+    submission::{job_file::Flow, send},
+    view::{
+        output::{self, Format},
+        plan::Plan,
+        preview,
+    },
 };
 
 /// Shows the plans of jobs in the order in which they were written.

@@ -17,12 +17,13 @@ use proto::{
 
 use super::{RemoteCommand, local};
 use crate::{
-    context::{Context, DevGrid},
+    connection::{
+        context::{Context, DevGrid},
+        globals::Globals,
+    },
     failure::Failure,
-    globals::Globals,
-    output,
-    signals::Signals,
-    terminal::tell,
+    terminal::{signals::Signals, tell},
+    view::output,
 };
 
 const NAME: &str = "millgrid-rsh";

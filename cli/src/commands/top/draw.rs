@@ -11,11 +11,13 @@ use ratatui::{
 
 use super::model::{Model, OpenedJob, Tab};
 use crate::{
-    board::LiveJobList,
     grammar::words::Word,
-    table::{GAP, Table},
     terminal,
-    view::{job, review},
+    tracking::live_list::LiveJobList,
+    view::{
+        details, job,
+        table::{GAP, Table},
+    },
 };
 
 /// The width from which queues, workers and pools are shown in a sidebar.
@@ -86,11 +88,11 @@ impl Panes<'_, '_> {
             self.heading(area, &format!("job {}", opened.job_id));
             return;
         };
-        let area = self.heading(area, &review::title(job, Some(area.width.into())));
-        let mut lines = vec![review::progress(job, 40)];
+        let area = self.heading(area, &details::title(job, Some(area.width.into())));
+        let mut lines = vec![details::progress(job, 40)];
         let facts = job::facts(job).into_iter().filter(|(name, _)| ["tasks", "needs"].contains(name));
         lines.extend(facts.map(|(name, value)| format!("{name} {value}")));
-        lines.extend(review::largest_first(job).into_iter().take(SHOWN_FAILURE_GROUPS).map(review::failure));
+        lines.extend(details::largest_first(job).into_iter().take(SHOWN_FAILURE_GROUPS).map(details::failure));
         let [above, below] =
             Layout::vertical([Constraint::Length(lines.len() as u16), Constraint::Fill(1)]).areas(area);
         self.frame.render_widget(Paragraph::new(lines.iter().map(|text| line(text)).collect::<Vec<_>>()), above);

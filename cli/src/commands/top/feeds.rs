@@ -7,7 +7,7 @@ use proto::v1::{GetJobRequest, JobState, ListJobsRequest, ListPoolsRequest, List
 use tokio::time::sleep;
 
 use super::model::{Model, OpenedJob};
-use crate::board::{self, LiveJobList};
+use crate::tracking::live_list::{self, LiveJobList};
 
 /// Jobs in the list.
 pub const LISTED_JOBS: usize = 200;
@@ -27,7 +27,7 @@ pub fn filter(active_only: bool) -> ListJobsRequest {
 
 /// Follows the jobs.
 pub async fn jobs(grid: &Grid, active_only: bool, board: &RefCell<LiveJobList>) -> Result<Infallible, Error> {
-    board::follow(grid, &filter(active_only), LISTED_JOBS, board).await
+    live_list::follow(grid, &filter(active_only), LISTED_JOBS, board).await
 }
 
 /// Follows queues, workers and pools through any outage, until the grid refuses.
@@ -35,7 +35,7 @@ pub async fn grid(grid: &Grid, model: &RefCell<Model>) -> Result<Infallible, Err
     loop {
         sleep(POLL_INTERVAL).await;
         match read_grid(grid, model).await {
-            Err(error) if !board::is_outage(&error) => return Err(error),
+            Err(error) if !live_list::is_outage(&error) => return Err(error),
             _ => {}
         }
     }

@@ -8,10 +8,9 @@ use tokio::time::Instant;
 
 use super::log::{self, Log};
 use crate::{
-    board::LiveJobList,
     grammar::selector::Selector,
-    table::Table,
-    view::{self, review, worker::cpus},
+    tracking::live_list::LiveJobList,
+    view::{self, details, table::Table, worker::cpus},
 };
 
 /// Columns that one key moves a log sideways.
@@ -116,7 +115,7 @@ impl Model {
             Tab::Jobs => {
                 let mut table = Table::of(board.jobs().map(view::job::Job::from));
                 table.headers.insert(3, "PROGRESS");
-                table.rows.iter_mut().zip(board.jobs()).for_each(|(row, job)| row.insert(3, review::progress(job, 8)));
+                table.rows.iter_mut().zip(board.jobs()).for_each(|(row, job)| row.insert(3, details::progress(job, 8)));
                 table
             }
             Tab::Queues => self.queues.clone(),

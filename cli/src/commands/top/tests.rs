@@ -6,7 +6,7 @@ use super::{
     log::{self, Log},
     model::Model,
 };
-use crate::{board::LiveJobList, view::examples};
+use crate::{tracking::live_list::LiveJobList, view::examples};
 
 fn piece(data: &[u8]) -> client::Piece {
     client::Piece {

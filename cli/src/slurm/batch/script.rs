@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::super::wrapper;
-use crate::{failure::Failure, files, getopt::ParsedArgs};
+use crate::{failure::Failure, local::files, submission::sbatch::getopt::ParsedArgs};
 
 /// A script, and the default name of its job.
 #[derive(Debug)]

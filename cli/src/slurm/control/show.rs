@@ -9,7 +9,12 @@ use super::super::{
     nodes, queue,
     state::{self, States},
 };
-use crate::{context::Context, failure::Failure, grammar::slurm::hosts, output, view::times::moment};
+use crate::{
+    connection::context::Context,
+    failure::Failure,
+    grammar::slurm::hosts,
+    view::{output, times::moment},
+};
 
 /// Runs `scontrol show`.
 pub async fn run(words: &[String], one_line: bool, context: &Context) -> Result<u8, Failure> {

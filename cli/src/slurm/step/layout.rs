@@ -10,9 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     failure::Failure,
-    getopt::ParsedArgs,
     grammar::slurm,
-    submission::sbatch::{OptionError, read},
+    submission::sbatch::{OptionError, getopt::ParsedArgs, read},
 };
 
 /// Processes of one step on one node.

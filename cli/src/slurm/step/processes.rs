@@ -14,7 +14,11 @@ use super::{
     SIGNAL, Step,
     streams::{self, Broadcast},
 };
-use crate::{failure::Failure, grammar::slurm, signals::Signals, terminal::tell};
+use crate::{
+    failure::Failure,
+    grammar::slurm,
+    terminal::{signals::Signals, tell},
+};
 
 /// A child of this process.
 #[derive(Debug)]

@@ -14,7 +14,7 @@ use std::{
 
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 
-use crate::{failure::Failure, files};
+use crate::{failure::Failure, local::files};
 
 const OWN_FILE: &str = ".millgridignore";
 const GIT_FILE: &str = ".gitignore";

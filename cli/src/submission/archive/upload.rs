@@ -9,7 +9,7 @@ use proto::v1::{UploadArchiveRequest, UploadArchiveResponse, upload_archive_resp
 use tonic::Code;
 
 use super::{HashedArchive, NOTABLE_BYTES, content::Content};
-use crate::{context::Context, failure::Failure};
+use crate::{connection::context::Context, failure::Failure};
 
 /// The number of parts that are transferred concurrently.
 const PARALLEL_PARTS: usize = 4;

@@ -9,8 +9,7 @@ use toml::{
 
 use super::vars::Vars;
 use crate::{
-    excerpt,
-    failure::Failure,
+    failure::{Failure, excerpt},
     grammar::{Malformed, words},
 };
 

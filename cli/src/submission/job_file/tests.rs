@@ -9,7 +9,7 @@ use proto::v1::{
 };
 
 use super::*;
-use crate::submission::build::{Former, proto_duration};
+use crate::{grammar::duration::proto_duration, submission::build::Former};
 
 const EXAMPLE: &str = r#"
 schema = "millgrid/v1"

@@ -8,7 +8,7 @@ use proto::v1::JobSpec;
 use super::{ReadSummary, Writer};
 use crate::{
     failure::Failure,
-    sheet::{FormatOptions, Origin, Sheet},
+    local::sheet::{FormatOptions, Origin, Sheet},
     submission::placeholders,
 };
 

@@ -6,7 +6,10 @@ use proto::v1::JobSpec;
 use serde_json::Value;
 
 use super::{Input, ReadSummary, Writer, names_of};
-use crate::{excerpt, failure::Failure, submission::placeholders};
+use crate::{
+    failure::{Failure, excerpt},
+    submission::placeholders,
+};
 
 /// Bytes of consecutive blank lines in a file for `--each-jsonl`.
 const MAX_BLANK_BYTES: usize = 1 << 20;

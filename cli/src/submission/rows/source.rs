@@ -7,7 +7,7 @@ use clap::builder::FalseyValueParser;
 use crate::{
     failure::Failure,
     grammar::sweep::{self, Axis},
-    sheet::{self, FormatOptions},
+    local::sheet::{self, FormatOptions},
 };
 
 /// Options that make a task of each row, beside `--each-line`.

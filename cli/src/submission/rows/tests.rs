@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::*;
 
 fn csv(file: std::path::PathBuf) -> Source {
-    Source::Csv(file, crate::sheet::FormatOptions::default())
+    Source::Csv(file, crate::local::sheet::FormatOptions::default())
 }
 
 /// Reads a file's rows for a command of these words; the rows, or the message and the hint.

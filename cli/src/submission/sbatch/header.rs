@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use super::request::OptionError;
 use crate::{
-    excerpt,
-    failure::Failure,
-    getopt::{ParsedArgs, Syntax},
+    failure::{Failure, excerpt},
+    submission::sbatch::getopt::{ParsedArgs, Syntax},
 };
 
 const PREFIX: &str = "#SBATCH";

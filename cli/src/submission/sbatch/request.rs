@@ -5,12 +5,11 @@ use proto::{limits::PRIORITY, template};
 use super::{placement::Placement, shape::Shape};
 use crate::{
     failure::Failure,
-    getopt::ParsedArgs,
     grammar::{
         Malformed, array,
         slurm::{self, After},
     },
-    submission::options::Options,
+    submission::{options::Options, sbatch::getopt::ParsedArgs},
 };
 
 /// An option whose value can't be read or can't be met.

@@ -10,14 +10,13 @@ use super::{
     request::{OptionError, read},
 };
 use crate::{
-    getopt::ParsedArgs,
     grammar::{
         Malformed,
         needs::DEFAULT_CPU_MILLI,
         resources,
         slurm::{self, Gpus, count},
     },
-    submission::{nodes::Nodes, options::Options},
+    submission::{nodes::Nodes, options::Options, sbatch::getopt::ParsedArgs},
 };
 
 /// The worker's label that a GPU's type is compared with.

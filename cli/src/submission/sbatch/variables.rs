@@ -68,7 +68,7 @@ pub fn surroundings(options: &Options, shape: &Shape, directory: &str) -> Vec<Va
         given("SLURM_JOBID", id(options)),
         given("SLURM_JOB_NAME", options.name.as_deref().unwrap_or_default()),
         text("SLURM_JOB_PARTITION", options.queue.as_deref().unwrap_or("default")),
-        text("SLURM_JOB_USER", &crate::local_user::name()),
+        text("SLURM_JOB_USER", &crate::local::user::name()),
         text("SLURM_SUBMIT_DIR", directory),
         text("SLURM_SUBMIT_HOST", &rustix::system::uname().nodename().to_string_lossy()),
         given("SLURM_CLUSTER_NAME", "millgrid"),

@@ -10,7 +10,7 @@ use crate::{
     grammar::words::Word,
     terminal,
     view::{
-        or_dash, review,
+        details, or_dash,
         times::{between, local, moment},
         usage::span,
     },
@@ -131,7 +131,7 @@ impl Bar<'_> {
     fn label(&self, job: u64) -> String {
         let Self { index, attempt, start, end } = self;
         let outcome = match attempt.state() {
-            TaskState::Failed => review::cause(attempt.cause(), attempt.exit_code, attempt.signal),
+            TaskState::Failed => details::cause(attempt.cause(), attempt.exit_code, attempt.signal),
             state => or_dash(state.word()),
         };
         format!("{job}.{index}, attempt {}: {outcome}, {}", attempt.number, span(between(*start, *end).as_secs_f64()))

@@ -1,0 +1,81 @@
+//! The AWS account and region in which a command works.
+
+use std::{env, time::Duration};
+
+use aws_config::{
+    SdkConfig, environment::EnvironmentVariableRegionProvider, meta::region::RegionProviderChain,
+    profile::ProfileFileRegionProvider,
+};
+
+use super::{settings, state::GridRecord};
+use crate::failure::{Failure, aws::failed};
+
+/// Tries of each call; parameters and Auto Scaling have low rate limits.
+const MAX_CALL_ATTEMPTS: u32 = 5;
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The caller's account.
+pub struct Account {
+    /// Its twelve digits.
+    pub id: String,
+    /// The caller's ARN.
+    pub caller: String,
+    /// The region of all calls.
+    pub region: String,
+    /// The configuration of clients.
+    pub config: SdkConfig,
+}
+
+impl Account {
+    /// Asks AWS whose credentials these are.
+    pub async fn identify(region: &str) -> Result<Self, Failure> {
+        let config = millgrid_aws::load(access(region)).await;
+        let identity = aws_sdk_sts::Client::new(&config).get_caller_identity().send().await;
+        let identity = identity.map_err(|error| failed("sts:GetCallerIdentity", &error))?;
+        let (id, caller) = (identity.account.unwrap_or_default(), identity.arn.unwrap_or_default());
+        Ok(Self { id, caller, region: region.to_owned(), config })
+    }
+
+    /// The account of an existing grid. With another account's credentials, Terraform would conclude that the grid is
+    /// gone, and forget it.
+    pub async fn of(record: &GridRecord) -> Result<Self, Failure> {
+        let account = Self::identify(&record.settings.region).await?;
+        if account.id == record.account {
+            return Ok(account);
+        }
+        let hint = match &record.profile {
+            Some(profile) => format!("it was created with AWS_PROFILE={profile}"),
+            None => "use credentials for the grid's account; AWS_PROFILE selects a profile".to_owned(),
+        };
+        let message = format!("the grid is in the AWS account {}, but you are {}", record.account, account.caller);
+        Err(Failure::denied(message).hint(hint))
+    }
+
+    /// A client of S3 in this region.
+    pub async fn s3(&self) -> aws_sdk_s3::Client {
+        millgrid_aws::connect(access(&self.region)).await
+    }
+}
+
+/// The region of the environment or the profile. There is no default, because a grid can't move.
+pub async fn configured_region() -> Result<String, Failure> {
+    let chain = RegionProviderChain::first_try(EnvironmentVariableRegionProvider::new())
+        .or_else(ProfileFileRegionProvider::new());
+    let wrong = |message: String| Failure::usage("", message).hint("pass `--region`, such as `--region eu-central-1`");
+    let region = chain.region().await.ok_or_else(|| wrong("no AWS region is configured".to_owned()))?;
+    settings::region(region.as_ref()).map_err(|_| wrong(format!("the configured AWS region `{region}` is invalid")))
+}
+
+/// The profile that the environment selects.
+pub fn profile() -> Option<String> {
+    env::var("AWS_PROFILE").ok().filter(|profile| !profile.is_empty())
+}
+
+fn access(region: &str) -> millgrid_aws::Access {
+    millgrid_aws::Access {
+        region: Some(region.to_owned()),
+        attempts: MAX_CALL_ATTEMPTS,
+        attempt_timeout: Some(ATTEMPT_TIMEOUT),
+        ..millgrid_aws::Access::default()
+    }
+}

@@ -1,0 +1,212 @@
+//! `millgrid aws down`
+
+use proto::v1::{JobState, ListJobsRequest};
+use serde::Serialize;
+use serde_json::Value;
+
+use super::{
+    Invocation,
+    change::{self, with_contexts},
+};
+use crate::{
+    connection::config::contexts,
+    failure::{Failure, aws::failed},
+    installer::{
+        account::Account,
+        connection::{self, Connection},
+        console::Console,
+        parameters::Parameters,
+        settings,
+        state::{GridRecord, Phase},
+        terraform::{Outputs, Terraform},
+    },
+    view::{counted, mib},
+};
+
+/// The most jobs that are listed.
+const SHOWN_JOBS: usize = 10;
+/// Counting objects stops after this many pages of 1,000.
+const COUNTED_PAGES: usize = 20;
+
+/// Arguments of down.
+#[derive(Debug, Clone, clap::Args)]
+#[command(before_help = "Examples:
+  millgrid aws down lab
+  millgrid aws down lab --keep-data       # stop paying for machines; `millgrid aws up lab` resumes")]
+pub struct Args {
+    /// Name of the grid
+    #[arg(value_parser = settings::name)]
+    pub name: String,
+    /// Keep the bucket with its key and backups, shared files, the coordinators' disks and the CA
+    #[arg(long)]
+    keep_data: bool,
+    /// Don't ask for the grid's name
+    #[arg(short, long)]
+    pub yes: bool,
+}
+
+#[derive(Serialize)]
+struct DownReport<'a> {
+    name: &'a str,
+    data_kept: bool,
+}
+
+/// Deletes a grid, or all of it but the data.
+pub async fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
+    let Invocation { state, console, output, .. } = invocation;
+    let name = args.name.as_str();
+    let mut record = state.require()?;
+    change::refuse_older_program(&record)?;
+    if args.keep_data && record.phase == Phase::DeletingData {
+        return Err(Failure::conflict(format!("the data of `{name}` is partly deleted already"))
+            .hint(format!("finish with `millgrid aws down {name}`")));
+    }
+    let terraform = Terraform::find(state.terraform(), *console).await?;
+    let account = Account::of(&record).await?;
+    terraform.state().wait_until_unlocked(*console).await;
+    let outputs = terraform.state().outputs()?;
+
+    let place = format!("the grid `{name}` in the AWS account {}, {}", account.id, account.region);
+    let mut lines = vec![if args.keep_data {
+        format!("This deletes the machines and the network of {place}.")
+    } else {
+        format!("This permanently deletes {place}, WITH ALL ITS DATA.")
+    }];
+    let mut connection = None;
+    if record.phase.is_live() {
+        let jobs = match Connection::any(state, &record, &outputs).await {
+            Ok(made) => unfinished_jobs(connection.insert(made)).await,
+            Err(failure) => Err(failure),
+        };
+        lines.extend(jobs.unwrap_or_else(|failure| vec![format!("Jobs may be running; can't list them: {failure}")]));
+    }
+    lines.push(if args.keep_data { "Data that is kept:" } else { "Data that is deleted:" }.to_owned());
+    lines.extend(stored_data(&account, &outputs).await.iter().map(|line| format!("  {line}")));
+    console.explain(&lines);
+    console.confirm_name(name).await?;
+
+    terraform.recover().await?;
+    if let Some(connection) = connection.filter(|_| args.keep_data)
+        && let Err(error) = connection.back_up().await
+    {
+        console.warn(&format!("can't make a last backup, but the coordinators' disks keep the state: {error}"));
+    }
+    connection::tunnel(state, &record).close().await;
+    remove_resources(&terraform, &mut record, args.keep_data, invocation).await?;
+    with_contexts(|file| contexts::remove(file, name))?;
+    let mut lines = Vec::new();
+    if args.keep_data {
+        state.enter(&mut record, Phase::Stopped)?;
+        lines.push(format!("The grid `{name}` is stopped. Its data stays, and you keep paying for that storage."));
+        lines.push(format!("`millgrid aws up {name}` resumes it, and `millgrid aws down {name}` deletes the rest."));
+    } else {
+        let parameters = Parameters::new(&account, state);
+        parameters.delete_all().await?;
+        let others = parameters.remaining().await;
+        state.remove()?;
+        lines.push(format!(
+            "The grid `{name}` is deleted. AWS removes its disabled KMS key after seven days, at no cost."
+        ));
+        if !others.is_empty() {
+            lines.push(format!("These parameters stay, because the grid didn't create them: {}", others.join(", ")));
+        }
+    }
+    output.one(&DownReport { name, data_kept: args.keep_data }, name, || lines)
+}
+
+async fn remove_resources(
+    terraform: &Terraform,
+    record: &mut GridRecord,
+    keep_data: bool,
+    invocation: &Invocation,
+) -> Result<(), Failure> {
+    let Invocation { state, console, .. } = invocation;
+    if terraform.state().addresses()?.is_empty() {
+        return Ok(());
+    }
+    terraform.init().await?;
+    let mut variables = record.settings.variables(&state.name);
+    variables["data_only"] = true.into();
+    variables["keep_data"] = keep_data.into();
+    if record.phase != Phase::DeletingData {
+        state.enter(record, if keep_data { Phase::Stopping } else { Phase::Deleting })?;
+        apply(terraform, &variables, &[], "Deleting the machines and the network", *console).await?;
+    }
+    if keep_data {
+        return Ok(());
+    }
+    // Machines create volumes, so these are looked for only when no machine is left.
+    variables["delete_volumes"] = true.into();
+    if record.phase != Phase::DeletingData {
+        apply(terraform, &variables, &[], "Finding the machines' volumes", *console).await?;
+        state.enter(record, Phase::DeletingData)?;
+    }
+    apply(terraform, &variables, &["-destroy"], "Deleting the data", *console).await
+}
+
+async fn apply(
+    terraform: &Terraform,
+    variables: &Value,
+    options: &[&str],
+    title: &str,
+    console: Console,
+) -> Result<(), Failure> {
+    let plan = terraform.plan(variables, options).await?;
+    if let Some(resource) = plan.deleted_data().filter(|_| variables["keep_data"] == true) {
+        return Err(Failure::conflict(format!("the plan would delete {resource}, although data is to be kept"))
+            .hint("check the `*.auto.tfvars` files in the grid's state directory"));
+    }
+    terraform.apply(&plan, &console.step(title)).await.map_err(|failure| {
+        // The grid's other policies are inline, and go with their roles.
+        if !failure.to_string().contains("DeleteConflict") {
+            return failure;
+        }
+        failure.hint(
+            "detach the tunnel's policy from your colleagues, and run this command again; \
+             `aws iam list-entities-for-policy --policy-arn ARN` lists them",
+        )
+    })
+}
+
+async fn unfinished_jobs(connection: &Connection) -> Result<Vec<String>, Failure> {
+    let (grid, mut jobs) = (connection.grid().await?, Vec::new());
+    for state in [JobState::Running, JobState::Queued, JobState::Waiting] {
+        let request = ListJobsRequest { all: true, states: vec![state.into()], ..ListJobsRequest::default() };
+        jobs.extend(grid.jobs().list_up_to(request, Some(SHOWN_JOBS + 1)).await?);
+    }
+    let mut lines = vec![if jobs.is_empty() { "No job is running or waiting." } else { "Unfinished jobs:" }.to_owned()];
+    for job in jobs.iter().take(SHOWN_JOBS) {
+        let state = job.state().as_str_name().trim_start_matches("JOB_STATE_").to_lowercase();
+        lines.push(format!("  {} {} of {}: {state}, {}", job.id, job.name, job.owner, counted(job.task_count, "task")));
+    }
+    if jobs.len() > SHOWN_JOBS {
+        lines.push("  and more; see `millgrid ls --all`".to_owned());
+    }
+    Ok(lines)
+}
+
+async fn stored_data(account: &Account, outputs: &Outputs) -> Vec<String> {
+    let mut lines = Vec::new();
+    if let Some(bucket) = &outputs.bucket {
+        for (prefix, what) in [("jobs/", "job data"), ("grid/", "logs and backups")] {
+            let size = measure(account, bucket, prefix).await.unwrap_or_else(|failure| failure.to_string());
+            lines.push(format!("s3://{bucket}/{prefix} ({what}): {size}"));
+        }
+        lines.push("everything else in that bucket, and the KMS key that encrypts it".to_owned());
+    }
+    lines.extend(outputs.file_system_id.iter().map(|id| format!("the shared file system {id}")));
+    lines.push("the coordinators' disks with all jobs, queues and users, and the grid's CA".to_owned());
+    lines
+}
+
+async fn measure(account: &Account, bucket: &str, prefix: &str) -> Result<String, Failure> {
+    let mut pages = account.s3().await.list_objects_v2().bucket(bucket).prefix(prefix).into_paginator().send();
+    let (mut objects, mut bytes, mut is_complete) = (0, 0, false);
+    for _ in 0..COUNTED_PAGES {
+        let Some(page) = pages.try_next().await.map_err(|error| failed("s3:ListBucket", &error))? else { break };
+        objects += page.contents().len() as u64;
+        bytes += page.contents().iter().filter_map(|object| object.size()).sum::<i64>().unsigned_abs();
+        is_complete = page.is_truncated() != Some(true);
+    }
+    Ok(format!("{}{}, {} MiB", if is_complete { "" } else { "more than " }, counted(objects, "object"), mib(bytes)))
+}

@@ -1,0 +1,91 @@
+//! `millgrid aws export`
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use serde::Serialize;
+
+use super::Invocation;
+use crate::{
+    failure::Failure,
+    installer::{
+        certificates, embedded,
+        settings::{self, Software},
+        state::{self, Phase},
+        terraform::{PROVIDER_LOCK, StateFile, VARIABLES_FILE},
+    },
+    local::files,
+};
+
+/// Arguments of export.
+#[derive(Debug, Clone, clap::Args)]
+#[command(before_help = "Example:
+  millgrid aws export lab lab-terraform")]
+pub struct Args {
+    /// Name of the grid
+    #[arg(value_parser = settings::name)]
+    pub name: String,
+    /// A new or empty directory
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+}
+
+#[derive(Serialize)]
+struct ExportReport {
+    directory: String,
+}
+
+/// Writes the root module. Files are chosen by name, so that nothing private can come along.
+pub fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
+    let Invocation { state, output, .. } = invocation;
+    let (name, to, from) = (&args.name, &args.directory, state.terraform());
+    let record = state.require()?;
+    if let Some(next) = record.phase.next_command(name).filter(|_| record.phase != Phase::Stopped) {
+        return Err(Failure::conflict(format!("`{name}` is {}, so its state is incomplete", record.phase.describe()))
+            .hint(format!("run `{next}` first")));
+    }
+    if record.modules != embedded::digest() {
+        return Err(Failure::conflict(format!(
+            "`{name}` was set up by another release of millgrid ({})",
+            record.version
+        ))
+        .hint(format!("export it with that release, or run `millgrid aws upgrade {name}` first")));
+    }
+    let entries = files::if_there(fs::read_dir(to)).map_err(|error| Failure::file("write to", to, &error))?;
+    if entries.is_some_and(|mut entries| entries.next().is_some()) {
+        return Err(Failure::conflict(format!("`{}` isn't empty", to.display())).hint("name a new directory"));
+    }
+
+    embedded::write_modules(to)?;
+    state::write_json(&to.join(VARIABLES_FILE), &record.settings.variables(name))?;
+    let mut copies = vec![
+        (certificates::ca_file(state), to.join("ca.pem")),
+        (StateFile::of(&from).path().to_owned(), StateFile::of(to).path().to_owned()),
+    ];
+    let mut names = settings_files(&from).map_err(|error| Failure::file("read", &from, &error))?;
+    if let Software::Release(sha256) = &record.settings.software {
+        names.push(settings::release_file(sha256));
+    }
+    copies.extend(names.iter().map(|name| (from.join(name), to.join(name))));
+    copies.iter().try_for_each(|(from, to)| state::write(to, &state::read(from)?))?;
+
+    let exported = ExportReport { directory: to.display().to_string() };
+    output.one(&exported, &exported.directory, || {
+        vec![
+            format!("Wrote the root module of `{name}` and a copy of its state to {}.", exported.directory),
+            "Run `terraform init` there. Once you apply there, stop using `millgrid aws up`, `upgrade` and `down`."
+                .to_owned(),
+            format!("The CA's key is not included; it stays in {}.", state.ca().display()),
+        ]
+    })
+}
+
+/// The names of the user's own variable files, and of the provider's lock file.
+fn settings_files(root: &Path) -> io::Result<Vec<String>> {
+    let names = fs::read_dir(root)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    let mut names = names.collect::<io::Result<Vec<_>>>()?;
+    names.retain(|name| name == PROVIDER_LOCK || name.ends_with(".auto.tfvars") || name.ends_with(".auto.tfvars.json"));
+    Ok(names)
+}

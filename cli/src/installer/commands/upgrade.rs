@@ -1,0 +1,123 @@
+//! `millgrid aws upgrade`
+
+use std::path::PathBuf;
+
+use serde::Serialize;
+
+use super::{
+    Invocation,
+    change::{self, Summary},
+};
+use crate::{
+    failure::Failure,
+    installer::{
+        account::Account,
+        connection::Connection,
+        embedded,
+        groups::Groups,
+        programs::Programs,
+        rollout::Rollout,
+        settings::{self, Software},
+        state::{GridRecord, Phase},
+        terraform::Terraform,
+        wait,
+    },
+    view::counted,
+};
+
+/// Arguments of upgrade.
+#[derive(Debug, Clone, clap::Args)]
+pub struct Args {
+    /// Name of the grid
+    #[arg(value_parser = settings::name)]
+    pub name: String,
+    /// Directory of the new Linux programs [default: the directory of this program]
+    #[arg(long, value_name = "DIR", conflicts_with = "image")]
+    programs: Option<PathBuf>,
+    /// Boot from this image, built with Packer
+    #[arg(long, value_name = "AMI", value_parser = settings::image)]
+    image: Option<String>,
+    /// Don't ask for confirmation
+    #[arg(short, long)]
+    pub yes: bool,
+}
+
+#[derive(Serialize)]
+struct UpgradeReport<'a> {
+    name: &'a str,
+    outdated: u64,
+    draining: u64,
+}
+
+/// Applies this release, and replaces the machines of older ones.
+pub async fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
+    let Invocation { state, console, output, timeout } = invocation;
+    let name = args.name.as_str();
+    let mut record = state.require()?;
+    change::refuse_older_program(&record)?;
+    if !record.phase.is_live() {
+        let next = record.phase.next_command(name).unwrap_or_default();
+        return Err(Failure::conflict(format!("`{name}` is {}", record.phase.describe())).hint(format!("run `{next}`")));
+    }
+    let terraform = Terraform::find(state.terraform(), *console).await?;
+    let programs = programs(args, &record)?;
+    let account = Account::of(&record).await?;
+    terraform.recover().await?;
+    if let Some(programs) = programs {
+        record.settings.software = change::pack(programs, invocation).await?;
+    } else if let Some(id) = &args.image {
+        record.settings.software = Software::Image(id.clone());
+    }
+
+    let plan = change::plan(&terraform, state, &record.settings, &account).await?;
+    let (groups, outputs) = (Groups::new(&account, name), terraform.state().outputs()?);
+    let connection = Connection::any(state, &record, &outputs).await?;
+    if plan.steps() > 0 || Rollout::new(&connection, &groups, &outputs, *timeout).await?.count() > 0 {
+        let old_pools: Vec<String> = outputs.pool_groups.into_keys().collect();
+        let present = groups.describe(&old_pools).await?;
+        console.explain(&Summary::new(name, &record.settings, &account, &plan, &present, &old_pools)?.lines());
+        console.confirm("Replace the coordinators one at a time, and each worker after its tasks?").await?;
+        console.say(&format!("Backed up the grid's state to {}", connection.back_up().await?));
+    }
+
+    change::apply(&terraform, &plan, &mut record, Phase::Upgrading, &account, invocation).await?;
+    let outputs = terraform.state().outputs()?;
+    let rollout = Rollout::new(&connection, &groups, &outputs, *timeout).await?;
+    let step = console.step("Upgrading the coordinators");
+    wait::reporting_launches(&groups, &step, rollout.coordinators(&step)).await?;
+    drop(step);
+    let draining = rollout.workers(&console.step("Upgrading the workers")).await?;
+    state.enter(&mut record, Phase::Running)?;
+
+    let software = &record.settings.software;
+    output.one(&UpgradeReport { name, outdated: rollout.count(), draining }, name, || {
+        match (rollout.count(), draining) {
+            (0, _) => format!("The grid `{name}` already runs {software}."),
+            (_, 0) => format!("The grid `{name}` runs {software}."),
+            (_, left) => format!(
+                "The coordinators of `{name}` are upgraded. Still draining, and replaced once their tasks end: {}.",
+                counted(left, "worker")
+            ),
+        }
+    })
+}
+
+/// The programs to pack. Without options, an image stays, and so does the release of an interrupted upgrade.
+fn programs(args: &Args, record: &GridRecord) -> Result<Option<Programs>, Failure> {
+    let is_resumed = record.phase == Phase::Upgrading && record.modules == embedded::digest();
+    let stays = is_resumed || matches!(record.settings.software, Software::Image(_));
+    if args.image.is_some() || (args.programs.is_none() && stays) {
+        return Ok(None);
+    }
+    let programs = Programs::find(args.programs.as_deref())?;
+    let (theirs, ours) = (programs.architecture, record.settings.architecture);
+    if theirs != ours {
+        let directory = programs.directory.display();
+        return Err(Failure::usage(
+            "",
+            format!("the programs in `{directory}` are for {theirs}, but the grid is {ours}"),
+        )
+        .hint(format!("pass the `bin` directory of a release for {ours} as `--programs`")));
+    }
+    Ok(Some(programs))
+}

@@ -1,0 +1,95 @@
+//! The first admin's connection to the grid, whichever context is selected.
+
+use std::time::Duration;
+
+use proto::v1::{ClusterStatus, CreateBackupRequest, GetClusterStatusRequest, MemberStatus};
+use tokio::{sync::OnceCell, time::Instant};
+
+use super::{
+    certificates,
+    state::{self, GridRecord, StateDirectory},
+    terraform::Outputs,
+};
+use crate::{
+    connection::tunnel::{Target, Tunnels},
+    failure::Failure,
+};
+
+/// The timeout of a call. Callers poll, so it is short.
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(300);
+/// A coordinator has caught up when it is at most this many log entries behind.
+const MAX_LAG_ENTRIES: u64 = 1_000;
+
+/// A connection, which is made when it is first needed.
+pub struct Connection {
+    /// The endpoint for contexts: the public load balancer, or else the tunnel.
+    pub endpoint: String,
+    files: client::CertificateFiles,
+    grid: OnceCell<client::Grid>,
+}
+
+/// The tunnel to a grid.
+pub fn tunnel(state: &StateDirectory, record: &GridRecord) -> Target {
+    Target { region: record.settings.region.clone(), grid: state.name.clone() }
+}
+
+impl Connection {
+    /// Renews the admin's certificate if that is due.
+    pub fn new(state: &StateDirectory, record: &GridRecord, outputs: &Outputs) -> Result<Self, Failure> {
+        certificates::ensure_admin(state, &record.admin)?;
+        let endpoint = outputs.public_endpoint.clone().unwrap_or_else(|| tunnel(state, record).to_string());
+        Ok(Self { endpoint, files: certificates::admin_files(state), grid: OnceCell::new() })
+    }
+
+    /// As [`Self::new`], but through the tunnel if the public load balancer doesn't answer, as when the user's address is
+    /// no longer allowed. Fails unless the grid answers.
+    pub async fn any(state: &StateDirectory, record: &GridRecord, outputs: &Outputs) -> Result<Self, Failure> {
+        let usual = Self::new(state, record, outputs)?;
+        let Err(failure) = usual.status().await else { return Ok(usual) };
+        if outputs.public_endpoint.is_none() {
+            return Err(failure);
+        }
+        let tunnelled = Self::new(state, record, &Outputs::default())?;
+        match tunnelled.status().await {
+            Ok(_) => Ok(tunnelled),
+            Err(second) => Err(Failure::unavailable(format!("{failure}; {second}"))
+                .hint("connect from a network in `--allow`, or install the Session Manager plugin")),
+        }
+    }
+
+    /// The grid's client. Fails while no tunnel can be opened.
+    pub async fn grid(&self) -> Result<&client::Grid, Failure> {
+        let connect = || async {
+            let endpoints = [self.endpoint.clone()];
+            let resolved = tokio::task::spawn_blocking(move || Tunnels::default().resolve(&endpoints));
+            let endpoints = resolved.await.expect("opening a tunnel doesn't panic")?;
+            let client::CertificateFiles { ca, cert, key } = &self.files;
+            let settings = client::Settings::new(endpoints, state::read(ca)?, state::read(cert)?, state::read(key)?);
+            Ok::<_, Failure>(client::Grid::connect(client::Settings { timeout: CALL_TIMEOUT, ..settings })?)
+        };
+        self.grid.get_or_try_init(connect).await
+    }
+
+    /// Backs up the grid's state, and returns the backup's URL.
+    pub async fn back_up(&self) -> Result<String, Failure> {
+        let patient = self.grid().await?.until(Instant::now() + BACKUP_TIMEOUT);
+        Ok(patient.cluster().create_backup(CreateBackupRequest {}).await?.url)
+    }
+
+    /// The state of the coordinators.
+    pub async fn status(&self) -> Result<ClusterStatus, Failure> {
+        Ok(self.grid().await?.cluster().status(GetClusterStatusRequest {}).await?)
+    }
+}
+
+/// The names of the voters that answer and have caught up with a leader.
+pub fn healthy_voters(status: &ClusterStatus) -> Vec<&str> {
+    let Some(leader) = status.members.iter().find(|member| member.name == status.leader && member.reachable) else {
+        return Vec::new();
+    };
+    let is_healthy = |member: &&MemberStatus| {
+        member.reachable && member.state == "voter" && member.applied_index + MAX_LAG_ENTRIES >= leader.commit_index
+    };
+    status.members.iter().filter(is_healthy).map(|member| member.name.as_str()).collect()
+}

@@ -1,0 +1,112 @@
+//! The coordinators' certificates and keys in Parameter Store. The keys exist nowhere else: not on this machine's disk,
+//! and not in Terraform's state.
+
+use std::collections::BTreeSet;
+
+use aws_sdk_ssm::{Client, types::ParameterType};
+
+use super::{COORDINATORS, account::Account, certificates, state::StateDirectory};
+use crate::{
+    connection::authority::Role,
+    failure::{Failure, aws::failed},
+};
+
+/// Each coordinator's two intermediate CAs, with the prefix of their parameters' names.
+const AUTHORITIES: [(Role, &str); 2] = [(Role::Renewer, ""), (Role::Issuer, "issuer-")];
+
+/// The parameters of one grid.
+pub struct Parameters<'a> {
+    ssm: Client,
+    state: &'a StateDirectory,
+    region: &'a str,
+}
+
+impl<'a> Parameters<'a> {
+    /// Makes no call yet.
+    pub fn new(account: &'a Account, state: &'a StateDirectory) -> Self {
+        Self { ssm: Client::new(&account.config), state, region: &account.region }
+    }
+
+    /// The names of the coordinators' parameters that exist.
+    pub async fn existing(&self) -> Result<BTreeSet<String>, Failure> {
+        let mut existing = BTreeSet::new();
+        for coordinator in COORDINATORS {
+            let found = self.ssm.get_parameters().set_names(Some(self.names(coordinator))).send().await;
+            let found = found.map_err(|error| failed("ssm:GetParameters", &error))?;
+            existing.extend(found.parameters().iter().filter_map(|parameter| parameter.name().map(str::to_owned)));
+        }
+        Ok(existing)
+    }
+
+    /// Creates the certificates that are missing. Those that exist stay, since an operator may have replaced them.
+    pub async fn ensure(&self) -> Result<(), Failure> {
+        let existing = self.existing().await?;
+        for coordinator in COORDINATORS {
+            for (role, prefix) in AUTHORITIES {
+                let [key_name, cert_name] = self.pair(coordinator, prefix);
+                if existing.contains(&key_name) && existing.contains(&cert_name) {
+                    continue;
+                }
+                // The certificate is written last, so that it never stands beside another key.
+                if existing.contains(&cert_name) {
+                    self.delete(vec![cert_name.clone()]).await?;
+                }
+                let hosts = if role == Role::Renewer { self.hosts(coordinator) } else { Vec::new() };
+                let key = client::new_key();
+                let cert = certificates::sign(self.state, role, coordinator, &hosts, &key)?;
+                self.put(&key_name, &key).await?;
+                self.put(&cert_name, &cert).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the coordinators' parameters. Others below `/NAME/` may belong to another application, and stay.
+    pub async fn delete_all(&self) -> Result<(), Failure> {
+        for coordinator in COORDINATORS {
+            self.delete(self.names(coordinator)).await?;
+        }
+        Ok(())
+    }
+
+    /// The names of all parameters below `/NAME/`, as far as they can be listed.
+    pub async fn remaining(&self) -> Vec<String> {
+        let call = self.ssm.get_parameters_by_path().path(format!("/{}", self.state.name)).recursive(true);
+        let pages = call.into_paginator().send().try_collect().await.unwrap_or_default();
+        pages.iter().flat_map(|page| page.parameters()).filter_map(|one| one.name().map(str::to_owned)).collect()
+    }
+
+    /// The wildcards cover the public load balancer, whose name is unknown until it exists, and which may be added later.
+    fn hosts(&self, coordinator: &str) -> Vec<String> {
+        let (grid, region) = (&self.state.name, self.region);
+        let domain = match region.split('-').next() {
+            Some("cn") => "amazonaws.com.cn",
+            Some("eusc") => "amazonaws.eu",
+            _ => "amazonaws.com",
+        };
+        vec![
+            format!("{coordinator}.{grid}.internal"),
+            format!("grid.{grid}.internal"),
+            format!("*.elb.{region}.{domain}"),
+            format!("*.{region}.elb.{domain}"),
+        ]
+    }
+
+    fn pair(&self, coordinator: &str, prefix: &str) -> [String; 2] {
+        ["key", "cert"].map(|part| format!("/{}/{coordinator}/{prefix}{part}", self.state.name))
+    }
+
+    fn names(&self, coordinator: &str) -> Vec<String> {
+        AUTHORITIES.iter().flat_map(|(_, prefix)| self.pair(coordinator, prefix)).collect()
+    }
+
+    async fn put(&self, name: &str, value: &str) -> Result<(), Failure> {
+        let call = self.ssm.put_parameter().name(name).value(value).r#type(ParameterType::SecureString).overwrite(true);
+        call.send().await.map(drop).map_err(|error| failed("ssm:PutParameter", &error))
+    }
+
+    async fn delete(&self, names: Vec<String>) -> Result<(), Failure> {
+        let call = self.ssm.delete_parameters().set_names(Some(names));
+        call.send().await.map(drop).map_err(|error| failed("ssm:DeleteParameters", &error))
+    }
+}

@@ -1,0 +1,255 @@
+//! Compares what a grid needs with the account's quotas, before anything is created.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, SystemTime},
+};
+
+use aws_sdk_cloudwatch::types::{Dimension, Statistic};
+use aws_sdk_servicequotas::types::{MetricInfo, ServiceQuota};
+
+use super::{COORDINATORS, account::Account, console::Console, groups::Group, terraform::Facts};
+use crate::failure::{Failure, aws::failed};
+
+/// CloudWatch gets an account's usage every minute, with a delay.
+const USAGE_WINDOW: Duration = Duration::from_secs(5 * 60);
+
+/// The instance families that share a vCPU quota: their name, the letters that their types begin with, and the codes of
+/// their On-Demand and Spot quotas.
+const FAMILIES: [(&str, &[&str], &str, Option<&str>); 10] = [
+    ("Standard", &["a", "c", "d", "h", "i", "im", "is", "m", "r", "t", "z"], "L-1216C47A", Some("L-34B43A08")),
+    ("G and VT", &["g", "gr", "vt"], "L-DB2E81BA", Some("L-3819A6DF")),
+    ("P", &["p"], "L-417A185B", Some("L-7212CCBC")),
+    ("Inf", &["inf"], "L-1945791B", Some("L-B5D1601B")),
+    ("Trn", &["trn"], "L-2C3B7624", Some("L-6B0D517C")),
+    ("DL", &["dl"], "L-6E869C2A", Some("L-85EED4F7")),
+    ("F", &["f"], "L-74FC7D96", Some("L-88CF9481")),
+    ("X", &["x"], "L-7295265B", Some("L-E3A00192")),
+    ("HPC", &["hpc"], "L-F7808C92", None),
+    ("High Memory", &["u"], "L-43DA4232", None),
+];
+
+/// A grid's demand on one quota.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct QuotaDemand {
+    service: &'static str,
+    code: &'static str,
+    name: String,
+    unit: &'static str,
+    /// The parts of the grid that count against the quota.
+    users: Vec<String>,
+    /// The amount without which the grid, or one of its pools, can't work.
+    required: u32,
+    /// The amount with all pools at their maximum.
+    wanted: u32,
+    /// The amount that the grid uses already.
+    own: u32,
+    /// The amount that the account uses, if known without CloudWatch.
+    used: Option<u32>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum QuotaVerdict {
+    Enough,
+    LimitsPools(String),
+    TooLow(String),
+}
+
+impl QuotaDemand {
+    /// The VPC of a new grid, in a region that has `existing` ones.
+    pub fn vpc(existing: u32) -> Self {
+        Self::counted("vpc", "L-F678F1CE", "VPCs per Region", "VPCs", 1, existing)
+    }
+
+    /// The addresses of a new grid's NAT gateways, in a region that has `existing` ones.
+    pub fn addresses(count: u32, existing: u32) -> Self {
+        Self::counted("ec2", "L-0263D0A3", "EC2-VPC Elastic IPs", "addresses", count, existing)
+    }
+
+    fn counted(
+        service: &'static str,
+        code: &'static str,
+        name: &str,
+        unit: &'static str,
+        count: u32,
+        used: u32,
+    ) -> Self {
+        let (name, users) = (name.to_owned(), vec!["the network".to_owned()]);
+        Self { service, code, name, unit, users, required: count, wanted: count, own: 0, used: Some(used) }
+    }
+
+    /// The vCPUs of the coordinators and pools, by quota. `groups` has the grid's present instances.
+    pub fn vcpus(facts: &Facts, groups: &BTreeMap<String, Group>) -> Vec<Self> {
+        let running = |name: &str| groups.get(name).map_or(0, |group| group.instances.len() as u32);
+        let mut needs: BTreeMap<&str, (Self, u32)> = BTreeMap::new();
+        let mut add = |user: String, instance_type: &str, spot: bool, vcpus: u32, [min, max, running]: [u32; 3]| {
+            let Some((code, name)) = vcpu_quota(instance_type, spot) else { return };
+            let new = Self { service: "ec2", code, name, unit: "vCPUs", ..Self::default() };
+            let (need, spare) = needs.entry(code).or_insert((new, 0));
+            need.users.push(user);
+            need.required += min * vcpus;
+            need.wanted += max * vcpus;
+            need.own += running * vcpus;
+            // Pools that may be empty can take turns, so there must be room for one machine of the largest.
+            if min == 0 {
+                *spare = vcpus.max(*spare);
+            }
+        };
+        let coordinators = &facts.coordinators;
+        let counts = [coordinators.count, coordinators.count, COORDINATORS.into_iter().map(running).sum()];
+        add("the coordinators".to_owned(), &coordinators.instance_type, false, coordinators.vcpus, counts);
+        for (name, pool) in &facts.pools {
+            let first_type = pool.instance_types.first().map_or("", String::as_str);
+            let counts = [pool.min_size, pool.max_size, running(name)];
+            add(format!("the pool `{name}`"), first_type, pool.spot, pool.vcpus, counts);
+        }
+        needs.into_values().map(|(need, spare)| Self { required: need.required + spare, ..need }).collect()
+    }
+
+    fn judge(&self, limit: u32, others: u32) -> QuotaVerdict {
+        let Self { name, code, unit, required, wanted, .. } = self;
+        let taken = if others > 0 { format!(", of which {others} are in use") } else { String::new() };
+        let quota = format!("the quota \"{name}\" ({code}) is {limit} {unit}{taken}");
+        let (free, users) = (limit.saturating_sub(others), self.users.join(" and "));
+        if free < *required {
+            QuotaVerdict::TooLow(format!("{quota}, but the grid needs {required} for {users}"))
+        } else if free < *wanted {
+            QuotaVerdict::LimitsPools(format!(
+                "{quota}, so pools can't reach their maximum, which takes {wanted} for {users}"
+            ))
+        } else {
+            QuotaVerdict::Enough
+        }
+    }
+}
+
+/// Fails if a quota is too low and `is_strict`. Warns if one limits the pools, or can't be read.
+pub async fn check(account: &Account, needs: &[QuotaDemand], is_strict: bool, console: Console) -> Result<(), Failure> {
+    let (mut problems, mut requests) = (Vec::new(), Vec::new());
+    for need in needs {
+        let quota = match read_quota(account, need).await {
+            Ok(quota) => quota,
+            Err(failure) => {
+                console.warn(&format!("can't check the quota \"{}\" ({}): {failure}", need.name, need.code));
+                continue;
+            }
+        };
+        let Some(limit) = quota.value() else { continue };
+        let used = match (need.used, quota.usage_metric()) {
+            (None, Some(metric)) => read_usage(account, metric).await.unwrap_or_else(|failure| {
+                console.warn(&format!("can't tell how much of the quota \"{}\" is in use: {failure}", need.name));
+                0
+            }),
+            (used, _) => used.unwrap_or(0),
+        };
+        let others = used.saturating_sub(need.own);
+        let request = format!(
+            "`aws service-quotas request-service-quota-increase --region {} --service-code {} --quota-code {} \
+             --desired-value {}`",
+            account.region,
+            need.service,
+            need.code,
+            others + need.wanted
+        );
+        match need.judge(limit as u32, others) {
+            QuotaVerdict::Enough => {}
+            QuotaVerdict::TooLow(problem) if is_strict => {
+                problems.push(problem);
+                requests.push(request);
+            }
+            QuotaVerdict::TooLow(problem) | QuotaVerdict::LimitsPools(problem) => {
+                console.warn(&format!("{problem}; raise it with {request}"));
+            }
+        }
+    }
+    if problems.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::conflict(format!("in {}, {}", account.region, problems.join("; "))).hint(format!(
+        "nothing was changed; request more in the Service Quotas console or with {}, and run this command again once \
+         AWS has approved it",
+        requests.join(" and ")
+    )))
+}
+
+/// The code and name of the quota that an instance type counts against.
+fn vcpu_quota(instance_type: &str, spot: bool) -> Option<(&'static str, String)> {
+    let letters = instance_type.split(|letter: char| !letter.is_ascii_lowercase()).next()?;
+    let (family, _, on_demand, spot_code) =
+        FAMILIES.into_iter().find(|(_, prefixes, ..)| prefixes.contains(&letters))?;
+    if spot {
+        Some((spot_code?, format!("All {family} Spot Instance Requests")))
+    } else {
+        Some((on_demand, format!("Running On-Demand {family} instances")))
+    }
+}
+
+async fn read_quota(account: &Account, need: &QuotaDemand) -> Result<ServiceQuota, Failure> {
+    let quotas = aws_sdk_servicequotas::Client::new(&account.config);
+    let quota = match quotas.get_service_quota().service_code(need.service).quota_code(need.code).send().await {
+        Ok(applied) => applied.quota,
+        // A quota that was never changed may have only its default.
+        Err(error) if error.as_service_error().is_some_and(|error| error.is_no_such_resource_exception()) => {
+            let call = quotas.get_aws_default_service_quota().service_code(need.service).quota_code(need.code);
+            call.send().await.map_err(|error| failed("servicequotas:GetAWSDefaultServiceQuota", &error))?.quota
+        }
+        Err(error) => return Err(failed("servicequotas:GetServiceQuota", &error)),
+    };
+    quota.ok_or_else(|| Failure::not_found("AWS doesn't report it"))
+}
+
+async fn read_usage(account: &Account, metric: &MetricInfo) -> Result<u32, Failure> {
+    let dimensions = metric.metric_dimensions().into_iter().flatten();
+    let dimensions = dimensions.map(|(name, value)| Dimension::builder().name(name).value(value).build());
+    let now = SystemTime::now();
+    let call = aws_sdk_cloudwatch::Client::new(&account.config)
+        .get_metric_statistics()
+        .set_namespace(metric.metric_namespace.clone())
+        .set_metric_name(metric.metric_name.clone())
+        .set_dimensions(Some(dimensions.collect()))
+        .start_time((now - USAGE_WINDOW).into())
+        .end_time(now.into())
+        .period(60)
+        .statistics(Statistic::Maximum);
+    let found = call.send().await.map_err(|error| failed("cloudwatch:GetMetricStatistics", &error))?;
+    let latest = found.datapoints().iter().max_by_key(|point| point.timestamp().map(|time| time.secs()));
+    Ok(latest.and_then(|point| point.maximum()).unwrap_or(0.0) as u32)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::installer::groups::Instance;
+
+    #[test]
+    fn each_family_and_market_has_its_quota() {
+        let code = |instance_type, spot| vcpu_quota(instance_type, spot).map(|(code, _)| code);
+        assert_eq!([code("t3.medium", false), code("im4gn.large", true)], [Some("L-1216C47A"), Some("L-34B43A08")]);
+        assert_eq!([code("g5.xlarge", false), code("p4d.24xlarge", true)], [Some("L-DB2E81BA"), Some("L-7212CCBC")]);
+        assert_eq!([code("inf2.xlarge", false), code("trn1.2xlarge", false)], [Some("L-1945791B"), Some("L-2C3B7624")]);
+        assert_eq!(code("mac2.metal", false), None);
+    }
+
+    #[test]
+    fn coordinators_and_one_worker_must_fit_beside_what_others_use() {
+        let mut facts = Facts::example();
+        let [on_demand, spot] = &QuotaDemand::vcpus(&facts, &BTreeMap::new())[..] else {
+            panic!("there are two markets")
+        };
+        let refusal = "the quota \"Running On-Demand Standard instances\" (L-1216C47A) is 5 vCPUs, but the grid needs 6 \
+                       for the coordinators";
+        assert_eq!(on_demand.judge(5, 0), QuotaVerdict::TooLow(refusal.to_owned()));
+        assert_eq!(on_demand.judge(6, 0), QuotaVerdict::Enough);
+        assert!(matches!(on_demand.judge(32, 28), QuotaVerdict::TooLow(_)));
+        assert!(matches!(
+            (spot.judge(3, 0), spot.judge(5, 0)),
+            (QuotaVerdict::TooLow(_), QuotaVerdict::LimitsPools(_))
+        ));
+
+        facts.pools.get_mut("cpu").unwrap().spot = false;
+        let instances = vec![Instance { id: String::new(), in_service: true, version: String::new() }];
+        let groups = ["c1", "cpu"].map(|name| (name.to_owned(), Group { desired: 1, instances: instances.clone() }));
+        let needs = QuotaDemand::vcpus(&facts, &groups.into());
+        assert_eq!(needs.iter().map(|need| (need.required, need.wanted, need.own)).collect::<Vec<_>>(), [(10, 46, 6)]);
+    }
+}

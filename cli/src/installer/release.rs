@@ -1,0 +1,117 @@
+//! The release archive, which machines fetch at boot: the programs in `bin/`, and the scripts that install them.
+
+use std::{
+    fs::{self, File},
+    io::{self, BufWriter, Read, Write},
+    path::Path,
+};
+
+use flate2::{Compression, write::GzEncoder};
+use sha2::{Digest, Sha256};
+
+use super::{
+    embedded,
+    programs::{NAMES, Programs},
+    settings::{Software, release_file},
+};
+use crate::{failure::Failure, local::files};
+
+/// The time of all files, 2020-01-01. The same programs must give the same archive, or `upgrade` would replace machines
+/// for nothing.
+const FIXED_MTIME: u64 = 1_577_836_800;
+
+/// Writes the archive into the root module's directory, and returns its SHA-256.
+pub fn pack(programs: &Programs, root: &Path) -> Result<String, Failure> {
+    let unfinished = root.join(release_file("unfinished"));
+    let pack = || {
+        files::create_private_directory(unfinished.parent().unwrap_or(root))?;
+        let file = HashingWriter { file: File::create(&unfinished)?, hash: Sha256::new() };
+        let mut archive = tar::Builder::new(BufWriter::new(GzEncoder::new(file, Compression::fast())));
+        for name in NAMES {
+            let program = File::open(programs.directory.join(name))?;
+            append(&mut archive, &Path::new("bin").join(name), true, program.metadata()?.len(), program)?;
+        }
+        for file in embedded::below("packer") {
+            append(&mut archive, file.path, file.is_script(), file.content.len() as u64, file.content)?;
+        }
+        let HashingWriter { file, hash } =
+            archive.into_inner()?.into_inner().map_err(|error| error.into_error())?.finish()?;
+        file.sync_all()?;
+        let sha256 = hex::encode(hash.finalize());
+        fs::rename(&unfinished, root.join(release_file(&sha256))).map(|()| sha256)
+    };
+    pack().map_err(|error| Failure::file("write", &unfinished, &error))
+}
+
+/// Removes all archives but the one in use.
+pub fn prune(software: &Software, root: &Path) {
+    let used = match software {
+        Software::Release(sha256) => Some(root.join(release_file(sha256))),
+        Software::Image(_) => None,
+    };
+    let archives = fs::read_dir(root.join("releases")).into_iter().flatten().flatten().map(|entry| entry.path());
+    // An archive that stays only takes space.
+    archives.filter(|path| Some(path) != used.as_ref()).for_each(|path| drop(fs::remove_file(path)));
+}
+
+fn append(
+    archive: &mut tar::Builder<impl Write>,
+    path: &Path,
+    is_executable: bool,
+    size: u64,
+    content: impl Read,
+) -> io::Result<()> {
+    let mut header = tar::Header::new_gnu();
+    header.set_size(size);
+    header.set_mode(if is_executable { 0o755 } else { 0o644 });
+    header.set_mtime(FIXED_MTIME);
+    header.set_uid(0);
+    header.set_gid(0);
+    archive.append_data(&mut header, path, content)
+}
+
+/// A file, and the hash of what was written to it.
+struct HashingWriter {
+    file: File,
+    hash: Sha256,
+}
+
+impl Write for HashingWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.file.write(bytes)?;
+        self.hash.update(&bytes[..written]);
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::installer::settings::Architecture;
+
+    #[test]
+    fn the_same_programs_give_the_same_archive_which_is_named_by_its_hash() {
+        let root = tempfile::tempdir().unwrap();
+        let packed = |directory: &str, content: &str| {
+            let directory = root.path().join(directory);
+            NAMES.iter().for_each(|name| files::replace(&directory.join(name), content.as_bytes(), 0o700).unwrap());
+            pack(&Programs { directory, architecture: Architecture::Amd64 }, root.path()).unwrap()
+        };
+        let sha256 = packed("a", "one");
+        assert_eq!(packed("b", "one"), sha256);
+        assert_ne!(packed("c", "two"), sha256);
+
+        prune(&Software::Release(sha256.clone()), root.path());
+        assert_eq!(fs::read_dir(root.path().join("releases")).unwrap().count(), 1);
+        let archive = fs::read(root.path().join(release_file(&sha256))).unwrap();
+        assert_eq!(hex::encode(Sha256::digest(&archive)), sha256);
+        let unpacked = root.path().join("unpacked");
+        tar::Archive::new(flate2::read::GzDecoder::new(&archive[..])).unpack(&unpacked).unwrap();
+        assert_eq!(fs::read_to_string(unpacked.join("bin/millgrid-worker")).unwrap(), "one");
+        assert!(unpacked.join("packer/files/etc/systemd").is_dir());
+    }
+}

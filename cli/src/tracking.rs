@@ -1,0 +1,10 @@
+//! Access to submitted jobs: selecting them, following their states and logs, and forwarding input to them.
+
+pub mod deadlock;
+pub mod details;
+pub mod follow;
+pub mod input;
+pub mod live_list;
+pub mod tail;
+pub mod targets;
+pub mod task_reports;

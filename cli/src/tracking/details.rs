@@ -1,0 +1,111 @@
+//! Asks the grid for what `show` and `job report` say beyond a job's record, in a number of calls that doesn't grow with
+//! the job.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use proto::v1::{Job, ListTasksRequest, LogStream, ReadLogsRequest, TaskState};
+use tokio::time::timeout;
+
+use crate::{
+    failure::Failure,
+    terminal,
+    view::{
+        details::{self, JobDetails},
+        rows::Failures,
+        usage::Usage,
+    },
+};
+
+/// Pages of tasks that use is measured on, of up to 1000 each.
+const USAGE_PAGES: usize = 5;
+/// The failed tasks whose rows are compared.
+const FAILED_ROWS: usize = 1000;
+/// The number of failure groups that are shown with the end of a log.
+const SAMPLED_GROUPS: usize = 8;
+const SAMPLE_LINES: usize = 5;
+const SAMPLE_BYTES: usize = 2048;
+/// A sample that takes longer is left out.
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Fetches usage and log samples. A log that the caller may not read, or that is out of reach, has no sample.
+pub async fn gather(grid: &client::Grid, job: &Job) -> Result<JobDetails, Failure> {
+    let indexes =
+        details::largest_first(job).into_iter().take(SAMPLED_GROUPS).filter_map(|group| group.indexes.first().copied());
+    let samples = indexes
+        .map(|index| async move { Some((index, timeout(SAMPLE_TIMEOUT, sample(grid, job.id, index)).await.ok()??)) });
+    let (compared, samples) = tokio::join!(compare(grid, job), join_all(samples));
+    let (usage, failures) = compared?;
+    Ok(JobDetails { usage, samples: samples.into_iter().flatten().collect(), failures })
+}
+
+/// Measures the first tasks that succeeded, and compares their rows with those of the first that failed.
+pub async fn compare(grid: &client::Grid, job: &Job) -> Result<(Usage, Failures), Failure> {
+    let (mut usage, mut failures, mut pages) = (Usage::default(), Failures::default(), 0);
+    if has_failed_rows(job) {
+        let request = ListTasksRequest {
+            job_id: job.id,
+            states: vec![TaskState::Failed.into()],
+            rows: true,
+            ..Default::default()
+        };
+        let mut failed = Vec::new();
+        // A page may be empty, since it looks at a bounded number of tasks.
+        let listed = grid.jobs().each_page_of_tasks(request, |tasks| {
+            failed.extend(tasks);
+            pages += 1;
+            failed.len() < FAILED_ROWS && pages < USAGE_PAGES
+        });
+        listed.await?;
+        (failures, pages) = (Failures::new(failed), 0);
+    }
+    if job.tasks.unwrap_or_default().succeeded > 0 {
+        let (states, rows) = (vec![TaskState::Succeeded.into()], failures.has_candidates());
+        let request = ListTasksRequest { job_id: job.id, states, rows, ..Default::default() };
+        let listed = grid.jobs().each_page_of_tasks(request, |tasks| {
+            for task in &tasks {
+                usage.add(task);
+                failures.add_success(task);
+            }
+            pages += 1;
+            pages < USAGE_PAGES
+        });
+        listed.await?;
+    }
+    Ok((usage, failures))
+}
+
+/// Whether a job is a sweep with failed tasks.
+pub fn has_failed_rows(job: &Job) -> bool {
+    let has_rows = job.spec.as_ref().and_then(|spec| spec.array.as_ref()).is_some_and(|array| array.rows.is_some());
+    has_rows && job.tasks.unwrap_or_default().failed > 0
+}
+
+/// The last lines of standard error, or of standard output where that has none.
+async fn sample(grid: &client::Grid, job_id: u64, index: u64) -> Option<Vec<String>> {
+    let offset = -(SAMPLE_BYTES as i64);
+    for stream in [LogStream::Stderr, LogStream::Stdout].map(i32::from) {
+        let request = ReadLogsRequest {
+            job_id,
+            index,
+            stream,
+            copies: true,
+            stdout_offset: offset,
+            stderr_offset: offset,
+            ..Default::default()
+        };
+        let (mut logs, mut bytes) = (grid.jobs().logs(request), Vec::new());
+        while bytes.len() < SAMPLE_BYTES
+            && let Some(piece) = logs.next().await.ok()?
+        {
+            bytes.extend_from_slice(&piece.data);
+        }
+        bytes.truncate(SAMPLE_BYTES);
+        let text = terminal::printable(&bytes, &mut Vec::new()).replace('\t', "    ");
+        let mut lines: Vec<String> = text.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect();
+        if !lines.is_empty() {
+            return Some(lines.split_off(lines.len().saturating_sub(SAMPLE_LINES)));
+        }
+    }
+    None
+}
