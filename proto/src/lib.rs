@@ -9,6 +9,7 @@ pub mod archives;
 pub mod codec;
 pub mod constraint;
 pub mod entry;
+mod error_reason;
 pub mod folders;
 pub mod gang;
 pub mod grant;
@@ -48,6 +49,7 @@ pub mod internal {
     }
 }
 
+pub use error_reason::ErrorReason;
 pub use prost_types::{Duration, Timestamp};
 
 /// An encoded `FileDescriptorSet` of everything above.

@@ -24,7 +24,7 @@ pub struct NewField {
 
 impl NewField {
     /// The reason of a refusal.
-    pub const REASON: &str = "RULES_TOO_OLD";
+    pub const REASON: &str = crate::ErrorReason::RulesTooOld.as_str();
     /// The hint of a refusal.
     pub const HINT: &str = "upgrade all coordinators, or submit the job without it";
 

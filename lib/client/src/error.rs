@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use proto::ErrorReason;
 use rustls::{AlertDescription as Alert, CertificateError, Error as Tls};
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
@@ -124,12 +125,17 @@ impl Error {
     pub fn reason(&self) -> &str {
         match self {
             Self::Refused(answer) | Self::Unavailable { answer, .. } => &answer.reason,
-            Self::Unreachable { .. } => "UNREACHABLE",
-            Self::TimedOut { .. } => "TIMEOUT",
-            Self::Identity { .. } => "IDENTITY",
-            Self::OtherCluster { .. } => "OTHER_CLUSTER",
-            Self::Settings { .. } => "SETTINGS",
+            Self::Unreachable { .. } => ErrorReason::Unreachable.as_str(),
+            Self::TimedOut { .. } => ErrorReason::Timeout.as_str(),
+            Self::Identity { .. } => ErrorReason::Identity.as_str(),
+            Self::OtherCluster { .. } => ErrorReason::OtherCluster.as_str(),
+            Self::Settings { .. } => ErrorReason::Settings.as_str(),
         }
+    }
+
+    /// Whether the error has this reason.
+    pub fn has_reason(&self, reason: ErrorReason) -> bool {
+        self.reason() == reason.as_str()
     }
 
     /// Advice on what to do; may be empty.
