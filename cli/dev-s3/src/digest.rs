@@ -133,10 +133,3 @@ pub fn name_of(text: &str) -> String {
 pub fn base64(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
-
-/// The bytes behind `hex`, if it was that.
-pub fn unhex(text: &str) -> Option<Vec<u8>> {
-    let digits: Option<Vec<u32>> = text.chars().map(|digit| digit.to_digit(16)).collect();
-    let digits = digits.filter(|digits| digits.len() % 2 == 0)?;
-    Some(digits.chunks_exact(2).map(|pair| (pair[0] << 4 | pair[1]) as u8).collect())
-}

@@ -3,6 +3,8 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use ipnet::IpNet;
+
 /// The beginning of every header. No TLS handshake begins with its first byte.
 pub const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
 /// Bytes of the fixed part: signature, command, family, and the length of the rest.
@@ -67,33 +69,20 @@ where
 
 /// A block of addresses in which load balancers are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Subnet {
-    first: IpAddr,
-    host_bits: u32,
-}
+pub struct Subnet(IpNet);
 
 impl Subnet {
     /// Reads `10.0.0.0/24` or `fd00::/64`. None for `/0`, which would let every caller choose an address, and for an
     /// address that isn't the first of its block, which is likely a mistake in the length.
     pub fn read(text: &str) -> Option<Self> {
         let (first, length) = text.split_once('/')?;
-        let (first, length): (IpAddr, u32) = (first.parse().ok()?, length.parse().ok()?);
-        let width: u32 = if first.is_ipv4() { 32 } else { 128 };
-        let host_bits = width.checked_sub(length)?;
-        (length > 0 && bits(first).trailing_zeros() >= host_bits).then_some(Self { first, host_bits })
+        let block = IpNet::new(first.parse().ok()?, length.parse().ok()?).ok()?;
+        (block.prefix_len() > 0 && block.addr() == block.network()).then_some(Self(block))
     }
 
     /// Whether the address is in this block.
     pub fn contains(&self, address: IpAddr) -> bool {
-        let address = address.to_canonical();
-        address.is_ipv4() == self.first.is_ipv4() && (bits(address) ^ bits(self.first)) >> self.host_bits == 0
-    }
-}
-
-fn bits(address: IpAddr) -> u128 {
-    match address {
-        IpAddr::V4(address) => address.to_bits().into(),
-        IpAddr::V6(address) => address.to_bits(),
+        self.0.contains(&address.to_canonical())
     }
 }
 

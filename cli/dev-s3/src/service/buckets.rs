@@ -1,10 +1,8 @@
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use s3s::{S3Error, S3ErrorCode, S3Result, dto::*};
 
 use super::Endpoint;
-use crate::{
-    digest,
-    store::{Entry, Listing, Query},
-};
+use crate::store::{Entry, Listing, Query};
 
 /// A page of a listing has at most this many entries, as on S3.
 const MAX_KEYS: i32 = 1000;
@@ -128,7 +126,8 @@ fn token_after(last: &Entry) -> String {
 
 fn resume(query: &mut Query, token: &str) -> S3Result<()> {
     let refused = || S3Error::with_message(S3ErrorCode::InvalidArgument, "the continuation token is none of ours");
-    let text = token.get(1..).and_then(digest::unhex).and_then(|bytes| String::from_utf8(bytes).ok());
+    let text =
+        token.get(1..).and_then(|digits| hex::decode(digits).ok()).and_then(|bytes| String::from_utf8(bytes).ok());
     let text = text.ok_or_else(refused)?;
     match token.chars().next() {
         Some('k') => query.after = Some(text),
@@ -140,12 +139,6 @@ fn resume(query: &mut Query, token: &str) -> S3Result<()> {
 
 /// Percent-encodes what XML or a URL can't carry.
 pub fn url_encode(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'~' | b'/' => encoded.push(byte.into()),
-            _ => encoded.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    encoded
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'/');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }

@@ -297,7 +297,7 @@ impl Store {
 
 /// The ETag of a multipart object, as on S3: the MD5 of the parts' MD5s, and their number.
 fn joined_etag(parts: &[Part]) -> String {
-    let sums: Vec<u8> = parts.iter().flat_map(|part| digest::unhex(&part.etag).unwrap_or_default()).collect();
+    let sums: Vec<u8> = parts.iter().flat_map(|part| hex::decode(&part.etag).unwrap_or_default()).collect();
     format!("{}-{}", hex::encode(digest::md5(&sums)), parts.len())
 }
 
