@@ -6,6 +6,7 @@ use std::{
 };
 
 use proto::{
+    ErrorReason,
     internal::{Caller, Refusal},
     v1::{ParentTask, Role},
 };
@@ -71,7 +72,7 @@ impl Calls {
         if count >= share {
             let message = format!("`{caller}` has {count} open calls, and the current limit is {share}");
             let hint = "close some; one watch can cover many jobs, by ID or by label";
-            return Err(refusal::refusal(refusal::Code::ResourceExhausted, refusal::OWNER_SHARE, message, hint));
+            return Err(refusal::refusal(refusal::Code::ResourceExhausted, ErrorReason::OwnerShare, message, hint));
         }
         self.callers.insert(name.clone(), count + 1);
         self.open.insert(call, name);

@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use proto::{
+    ErrorReason,
     internal::{Caller, Entry, MemberReport, Refusal, Tick, call_request::Request, command::Command},
     v1::{StreamJobsRequest, WorkerMessage, worker_message::Message},
 };
@@ -438,7 +439,7 @@ impl Core {
                 }
                 Ok(outcome) => self.parts().answer_write(call, waiter, outcome),
                 // The submit's parts were lost in a change of leader: the client sends the whole submit again.
-                Err(rejection) if rejection.reason == "PART_NOT_FOUND" => {
+                Err(rejection) if rejection.reason == ErrorReason::PartNotFound => {
                     self.context.finish(call, Err(refusal::leader_changed()));
                 }
                 Err(rejection) => self.context.finish(call, Err(rejection.into())),

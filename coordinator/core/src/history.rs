@@ -9,6 +9,7 @@ mod held;
 use std::{collections::BTreeMap, sync::Arc};
 
 use proto::{
+    ErrorReason,
     internal::{
         CutSegment, MemberReport, RaiseRules, Refusal, SetMemory, SettleSegments, call_request::Request as Asked,
         call_response::Response, command::Command,
@@ -426,5 +427,10 @@ pub(crate) fn detail_of(tasks: bool) -> Detail {
 
 fn unavailable(why: &str) -> Refusal {
     let message = format!("the job has moved to the history, and can't be read now: {why}");
-    refusal::refusal(refusal::Code::Unavailable, "HISTORY_UNAVAILABLE", message, "start the coordinators that are down")
+    refusal::refusal(
+        refusal::Code::Unavailable,
+        ErrorReason::HistoryUnavailable,
+        message,
+        "start the coordinators that are down",
+    )
 }

@@ -13,6 +13,7 @@ use std::{
 };
 
 use proto::{
+    ErrorReason,
     internal::Refusal,
     v1::{WatchJobsRequest, watch_jobs_request::Owners},
 };
@@ -174,7 +175,7 @@ impl Watches {
         }
         let message = format!("`{caller}` watches {mine} jobs already, and the current limit is {share}");
         let hint = "end some watches, or watch by labels in place of numbers";
-        Err(refusal::refusal(refusal::Code::ResourceExhausted, refusal::OWNER_SHARE, message, hint))
+        Err(refusal::refusal(refusal::Code::ResourceExhausted, ErrorReason::OwnerShare, message, hint))
     }
 
     fn add(&mut self, call: CallId, watcher: Watcher) {

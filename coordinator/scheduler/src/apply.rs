@@ -33,7 +33,6 @@ mod timers;
 pub use restore::{Given, Interrupted};
 pub(crate) use retry::ordinals_in;
 pub use schedules::{SLOT_AHEAD_MS, check_schedule_name};
-pub use sessions::NAME_TAKEN;
 
 use std::collections::BTreeSet;
 

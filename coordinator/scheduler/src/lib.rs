@@ -45,7 +45,7 @@ mod usage;
 mod view;
 
 pub use access::{Revocations, TOKEN, Visibility, token_id, token_identity};
-pub use apply::{Given, Interrupted, NAME_TAKEN, SLOT_AHEAD_MS, check_schedule_name, name_of, request_of};
+pub use apply::{Given, Interrupted, SLOT_AHEAD_MS, check_schedule_name, name_of, request_of};
 pub use check::Violation;
 pub use explain::Pool;
 pub use history::{Archive, Detail, Segment, Segments};

@@ -6,6 +6,7 @@ pub(crate) mod footprint;
 mod ledger;
 
 use proto::{
+    ErrorReason,
     internal::SetMemory,
     v1::{Reason, WaitReason},
 };
@@ -112,7 +113,7 @@ impl State {
             return Ok(());
         };
         let smallest = size(self.voter_memory_bytes);
-        Err(Rejection::exhausted("MEMORY_FULL", "", format!("the coordinators are short of memory: {cause}"))
+        Err(Rejection::exhausted(ErrorReason::MemoryFull, "", format!("the coordinators are short of memory: {cause}"))
             .hint(format!("{way_out}, or give every coordinator more than {smallest}")))
     }
 

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use proto::internal::JobSubmission;
+use proto::{ErrorReason, internal::JobSubmission};
 
 use crate::{Feature, Rejection, State, indexes::Bucket, job::Job, limits};
 
@@ -198,7 +198,7 @@ impl State {
             let share = share(most, all - mine);
             if more > 0 && mine + more > share {
                 let message = format!("`{owner}` has {mine} {name} and asks for {more} more, above a share of {share}");
-                return Err(Rejection::exhausted("OWNER_SHARE", field, message).hint(hint));
+                return Err(Rejection::exhausted(ErrorReason::OwnerShare, field, message).hint(hint));
             }
         }
         self.admit_memory(owner, more)

@@ -2,7 +2,7 @@
 
 use std::{fmt::Display, ops::RangeInclusive};
 
-use proto::internal::Refusal;
+use proto::{ErrorReason, internal::Refusal};
 
 /// The canonical kind of a rejection; numbers are gRPC's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -29,8 +29,8 @@ pub enum Code {
 pub struct Rejection {
     /// The canonical code.
     pub code: Code,
-    /// A stable code for programs, in UPPER_SNAKE_CASE.
-    pub reason: &'static str,
+    /// The machine-readable reason.
+    pub reason: ErrorReason,
     /// The offending field of the request, as `JobSpec` or the request names it; empty when there is none.
     pub field: &'static str,
     /// One sentence for people; lower case, without a full stop.
@@ -41,12 +41,12 @@ pub struct Rejection {
 
 impl From<Rejection> for Refusal {
     fn from(Rejection { code, reason, field, message, hint }: Rejection) -> Self {
-        Self { code: code as i32, reason: reason.to_owned(), message, hint, field: field.to_owned() }
+        Self { code: code as i32, reason: reason.to_string(), message, hint, field: field.to_owned() }
     }
 }
 
 impl Rejection {
-    pub(crate) fn new(code: Code, reason: &'static str, field: &'static str, message: impl Into<String>) -> Self {
+    pub(crate) fn new(code: Code, reason: ErrorReason, field: &'static str, message: impl Into<String>) -> Self {
         Self { code, reason, field, message: message.into(), hint: String::new() }
     }
 
@@ -61,7 +61,7 @@ impl Rejection {
     }
 
     pub(crate) fn invalid(field: &'static str, message: impl Into<String>) -> Self {
-        Self::new(Code::InvalidArgument, "INVALID_ARGUMENT", field, message)
+        Self::new(Code::InvalidArgument, ErrorReason::InvalidArgument, field, message)
     }
 
     /// Refuses a count above its bound. `found` begins the message, with `{}` for the count.
@@ -85,15 +85,15 @@ impl Rejection {
     }
 
     pub(crate) fn job_not_found(field: &'static str, job: u64) -> Self {
-        Self::new(Code::NotFound, "JOB_NOT_FOUND", field, format!("job {job} doesn't exist"))
+        Self::new(Code::NotFound, ErrorReason::JobNotFound, field, format!("job {job} doesn't exist"))
             .hint("list them with `millgrid ls --all`")
     }
 
-    pub(crate) fn exhausted(reason: &'static str, field: &'static str, message: impl Into<String>) -> Self {
+    pub(crate) fn exhausted(reason: ErrorReason, field: &'static str, message: impl Into<String>) -> Self {
         Self::new(Code::ResourceExhausted, reason, field, message)
     }
 
-    pub(crate) fn conflict(reason: &'static str, message: impl Into<String>) -> Self {
+    pub(crate) fn conflict(reason: ErrorReason, message: impl Into<String>) -> Self {
         Self::new(Code::FailedPrecondition, reason, "", message)
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet, Vector};
 use proto::{
+    ErrorReason,
     internal::Request,
     v1::{RoleBinding, SecretGrant},
 };
@@ -164,7 +165,7 @@ impl Requests {
             Some(stored) if stored.payload == payload_of(request) => Ok(Some(&stored.answer)),
             Some(_) => {
                 let message = format!("the request id `{}` was used for another request", request.id);
-                Err(Rejection::new(Code::AlreadyExists, "REQUEST_ID_CONFLICT", "request_id", message)
+                Err(Rejection::new(Code::AlreadyExists, ErrorReason::RequestIdConflict, "request_id", message)
                     .hint("use a new id, or none, for a request with other content"))
             }
         }

@@ -21,7 +21,7 @@
 //!   Archives and Python environments. Multi-node jobs.
 //! - **9**: one kind of reservation, stops that can be tightened, schedules that outlast a passing refusal, and a memory limit.
 
-use proto::internal::RaiseRules;
+use proto::{ErrorReason, internal::RaiseRules};
 
 use crate::{Outcome, Rejection, State, apply::Step, limits};
 
@@ -180,7 +180,7 @@ impl State {
             return Ok(());
         }
         let message = format!("the rules are at version {}, and can't be raised to {}", self.rules, raise.version);
-        Err(Rejection::conflict("RULES_VERSION", message))
+        Err(Rejection::conflict(ErrorReason::RulesVersion, message))
     }
 
     /// Refuses a command unless the active rules are at least version `needed`.
@@ -189,7 +189,7 @@ impl State {
             return Ok(());
         }
         let message = format!("the grid follows rules {}, and this needs {needed}", self.rules);
-        Err(Rejection::conflict("RULES_TOO_OLD", message)
+        Err(Rejection::conflict(ErrorReason::RulesTooOld, message)
             .hint("it rises by itself once all coordinators run a release that knows it"))
     }
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use imbl::OrdMap;
 use proto::{
+    ErrorReason,
     internal::{
         Caller, ScheduleDefinition, Slot, StateSchedules,
         state_schedules::{Run, Schedule},
@@ -218,7 +219,7 @@ impl State {
 impl Rejection {
     /// The answer for a schedule that doesn't exist, or that the caller may not see.
     pub fn schedule_not_found(owner: &str, name: &str) -> Self {
-        Self::new(Code::NotFound, "SCHEDULE_NOT_FOUND", "name", format!("`{owner}` has no schedule `{name}`"))
+        Self::new(Code::NotFound, ErrorReason::ScheduleNotFound, "name", format!("`{owner}` has no schedule `{name}`"))
             .hint("list them with `millgrid schedule ls --all`")
     }
 }

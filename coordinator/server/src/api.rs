@@ -22,9 +22,10 @@ mod streams;
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
-use coordinator_core::{allows, answered_anywhere, refusal};
+use coordinator_core::{allows, answered_anywhere};
 use futures::{Stream, stream};
 use proto::{
+    ErrorReason,
     internal::{AuditRequest, CallRequest, CheckAdminRequest, MarkRequest, TaskCall, call_request, call_response},
     v1::{AttemptKey, GetFairShareRequest, Role},
 };
@@ -150,7 +151,9 @@ impl Front {
     /// when there is no leader.
     pub fn audit(&self, extensions: &Extensions, call: &str, target: &str, refused: Option<&Status>) {
         let (Ok(running), Ok(caller)) = (self.member.running(), identity(extensions)) else { return };
-        let reason = refused.map(|why| status::reason(why).unwrap_or_else(|| "FAILED".to_owned())).unwrap_or_default();
+        let reason = refused
+            .map(|why| status::reason(why).unwrap_or_else(|| ErrorReason::Failed.to_string()))
+            .unwrap_or_default();
         let (call, target) = (call.to_owned(), format!("{target:.128}"));
         tracing::info!(caller = caller.name, from = caller.address, call, on = target, reason, "an admin's call");
         let request =
@@ -164,7 +167,7 @@ impl Front {
 
 /// Whether a refusal usually ends within moments of an election.
 fn is_early(reason: &str) -> bool {
-    matches!(reason, refusal::NOT_LEADER | refusal::ACTIVE_UNCONFIRMED)
+    matches!(ErrorReason::parse(reason), Some(ErrorReason::NotLeader | ErrorReason::ActiveUnconfirmed))
 }
 
 /// Adds the leader's address to a response, so that the caller can connect there and save the relay.

@@ -14,7 +14,10 @@ use anyhow::bail;
 use client::Error;
 use e2e::COORDINATORS;
 use porcupine_rs::{CheckResult, Operation};
-use proto::v1::{self, CancelJobRequest, GetJobRequest, JobSpec, ListJobsRequest, SetJobRequest, SubmitJobRequest};
+use proto::{
+    ErrorReason,
+    v1::{self, CancelJobRequest, GetJobRequest, JobSpec, ListJobsRequest, SetJobRequest, SubmitJobRequest},
+};
 use tokio::{task::JoinSet, time::sleep};
 
 use crate::{
@@ -107,7 +110,9 @@ impl Client {
         let request = SetJobRequest { job_id, priority: Some(priority), ..SetJobRequest::default() };
         let accepted = match self.grid.jobs().set(request).await {
             Ok(_) => Some(true),
-            Err(Error::Refused(answer)) if ["JOB_ENDED", "JOB_NOT_FOUND"].contains(&answer.reason.as_str()) => {
+            Err(Error::Refused(answer))
+                if answer.reason == ErrorReason::JobEnded || answer.reason == ErrorReason::JobNotFound =>
+            {
                 Some(false)
             }
             Err(_) => None,

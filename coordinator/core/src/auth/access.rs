@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use proto::{
+    ErrorReason,
     internal::{
         AdmitRequest, AllowedResponse, Caller, CreateToken, Refusal, Request, UseToken, admit_request::Proof,
         call_response::Response, command::Command,
@@ -76,7 +77,12 @@ pub(crate) fn admit(context: &mut Context, asker: &Asker, asked: AdmitRequest) -
     if !context.state().has(Feature::AccessControl) {
         // An older coordinator would take every such certificate for an admin's.
         let message = "not all coordinators know certificates with roles yet";
-        return Err(refusal::refusal(Code::Unavailable, "OLD_RULES", message, "call again once all are upgraded"));
+        return Err(refusal::refusal(
+            Code::Unavailable,
+            ErrorReason::OldRules,
+            message,
+            "call again once all are upgraded",
+        ));
     }
     match asked.proof {
         None => Err(invalid("proof", "there is no proof", "send one")),
@@ -99,7 +105,7 @@ fn check_welcome(state: &State, caller: &Caller) -> Result<(), Refusal> {
     if caller.role() == Role::Client && Rights::of(state, caller).roles().is_empty() {
         let hint = format!("an admin can give one: `millgrid role grant {} submitter`", caller.name);
         let message = format!("`{}` has no role here", caller.name);
-        return Err(refusal::refusal(Code::PermissionDenied, "NO_ROLE", message, &hint));
+        return Err(refusal::refusal(Code::PermissionDenied, ErrorReason::NoRole, message, &hint));
     }
     check_believed(state, caller)
 }
@@ -112,7 +118,7 @@ pub(crate) fn check_believed(state: &State, caller: &Caller) -> Result<(), Refus
         return Ok(());
     }
     let message = format!("`{}` was revoked", caller.name);
-    Err(refusal::refusal(Code::PermissionDenied, "REVOKED", message, "ask an admin"))
+    Err(refusal::refusal(Code::PermissionDenied, ErrorReason::Revoked, message, "ask an admin"))
 }
 
 /// Proposes the use of a token. The token is checked first, so that guesses add no entries to the log.

@@ -28,7 +28,7 @@ pub(crate) fn read(index: u64, entry: &Entry, outcomes: &[Result<Outcome, Reject
         let refused = match outcome {
             Ok(Outcome::Schedule(slot)) => slot.refused.clone(),
             Ok(_) => String::new(),
-            Err(rejection) => rejection.reason.to_owned(),
+            Err(rejection) => rejection.reason.to_string(),
         };
         Some((request, action(command).to_owned(), target(command, outcome.as_ref().ok()), refused))
     });

@@ -8,6 +8,7 @@
 use bytes::Bytes;
 use prost::Message;
 use proto::{
+    ErrorReason,
     internal::{Caller, Grant, Refusal},
     v1::{JobSpec, QueueSettings, RoleBinding, SetQueueRequest, UserRole},
 };
@@ -262,8 +263,9 @@ impl<'c> Rights<'c> {
 
     fn refused(&self, what: &str, role: &str, queue: &str) -> Refusal {
         let who = self.name;
-        let denied =
-            |message: String, hint: &str| refusal::refusal(Code::PermissionDenied, "PERMISSION_DENIED", message, hint);
+        let denied = |message: String, hint: &str| {
+            refusal::refusal(Code::PermissionDenied, ErrorReason::PermissionDenied, message, hint)
+        };
         if self.task {
             return denied(format!("a task may not {what}"), "call it from outside, with a certificate of your own");
         }
@@ -281,7 +283,12 @@ pub(crate) fn check_secrets(state: &State, caller: &Caller, spec: &JobSpec) -> R
     }
     if !state.has(Feature::SecretGrants) {
         let message = "not all coordinators know secrets yet";
-        return Err(refusal::refusal(Code::Unavailable, "OLD_RULES", message, "call again once all are upgraded"));
+        return Err(refusal::refusal(
+            Code::Unavailable,
+            ErrorReason::OldRules,
+            message,
+            "call again once all are upgraded",
+        ));
     }
     let (owner, queue) = (&caller.name, queue_of(spec));
     let mut sources = spec.secrets.values().chain(of_image);
@@ -290,7 +297,7 @@ pub(crate) fn check_secrets(state: &State, caller: &Caller, spec: &JobSpec) -> R
     let Some(source) = refused.filter(|_| !Rights::of(state, caller).has(UserRole::Admin, "")) else { return Ok(()) };
     let message = format!("the jobs of `{owner}` in queue `{queue}` may not have the secret `{source}`");
     let hint = format!("an admin can allow it: `millgrid secret grant {source} {owner}`");
-    Err(refusal::refusal(Code::PermissionDenied, "SECRET_NOT_GRANTED", message, &hint))
+    Err(refusal::refusal(Code::PermissionDenied, ErrorReason::SecretNotGranted, message, &hint))
 }
 
 /// The queue that a job goes to.

@@ -3,6 +3,7 @@
 //! *Invariant*: two names never give one folder, and no name gives a folder inside that of another.
 
 use proto::{
+    ErrorReason,
     folders::Use,
     image::{Location, Reference},
     internal::{Refusal, call_response::Response},
@@ -136,8 +137,12 @@ pub(crate) fn check_job(patterns: &Patterns, owner: &str, spec: &JobSpec) -> Res
         };
         if !possible {
             let message = format!("this job may not use `{url:.200}`");
-            let refused =
-                refusal::refusal(Code::PermissionDenied, "FOREIGN_FOLDER", message, &folders.describe(wanted));
+            let refused = refusal::refusal(
+                Code::PermissionDenied,
+                ErrorReason::ForeignFolder,
+                message,
+                &folders.describe(wanted),
+            );
             return Err(Refusal { field: field.to_owned(), ..refused });
         }
     }

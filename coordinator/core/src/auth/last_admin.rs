@@ -4,6 +4,7 @@
 //! of manually issued certificates: apart from the caller's, they don't count.
 
 use proto::{
+    ErrorReason,
     internal::{Caller, Refusal, call_request::Request},
     v1::{RoleBinding, UserRole},
 };
@@ -42,7 +43,7 @@ pub(crate) fn check(state: &State, caller: &Caller, request: &Request) -> Result
     let hint = "create another admin first (`millgrid token create --role admin`), or pass `--force`; without an admin, \
                 the only way back in is a certificate from the root CA's key: `millgrid cluster issue-cert --role \
                 client --name NEW_NAME`";
-    Err(refusal::refusal(Code::FailedPrecondition, "LAST_ADMIN", message, hint))
+    Err(refusal::refusal(Code::FailedPrecondition, ErrorReason::LastAdmin, message, hint))
 }
 
 fn is_admin(binding: &RoleBinding) -> bool {

@@ -7,6 +7,7 @@
 use std::borrow::Cow;
 
 use proto::{
+    ErrorReason,
     internal::{
         Caller, Entry, MemberReport, Refusal, call_request::Request, call_response::Response, command::Command,
     },
@@ -239,7 +240,7 @@ impl Context {
             format!("the disk of the leader is almost full: {}; no new jobs until there is room", self.settings.disk);
         let hint = "free or add space there, or move leadership to a coordinator with room: `millgrid cluster \
                     transfer-leader NAME`";
-        Err(refusal::refusal(Code::ResourceExhausted, refusal::DISK_LOW, message, hint))
+        Err(refusal::refusal(Code::ResourceExhausted, ErrorReason::DiskLow, message, hint))
     }
 }
 

@@ -2,6 +2,7 @@
 //! is a compile error.
 
 use proto::{
+    ErrorReason,
     internal::{Caller, Mark, Refusal, call_request::Request, call_response::Response, command::Command},
     v1::{self, Role},
 };
@@ -25,7 +26,7 @@ use crate::{
     observer::Work,
     pools::Pools,
     raft::{consistency::Marks, proposals::Waiter, reads::Reader},
-    refusal,
+    refusal::{self, Code},
     schedules::{self, Schedules},
     watches::{self, Watches},
     workers::{execs::Execs, grants::Specs, sessions::Sessions, task_calls, worker_calls},
@@ -338,7 +339,7 @@ pub fn answered_anywhere(request: &Request) -> bool {
 
 fn not_here() -> Result<(), Refusal> {
     let message = "this call is not supported on this route";
-    Err(refusal::refusal(refusal::Code::FailedPrecondition, "NOT_HERE", message, ""))
+    Err(refusal::refusal(Code::FailedPrecondition, ErrorReason::NotHere, message, ""))
 }
 
 impl Parts<'_> {
@@ -431,7 +432,7 @@ impl Parts<'_> {
         let Err(refused) = checked.and_then(|()| schedules::check_rights(self.context.state(), asker, request)) else {
             return last_admin::check(self.context.state(), &asker.caller, request);
         };
-        if refused.code == refusal::Code::PermissionDenied as i32 {
+        if refused.code == Code::PermissionDenied as i32 {
             if !self.context.leads() {
                 // The front then asks the leader, who alone can write to the log.
                 return Err(refusal::not_leader());
@@ -492,7 +493,7 @@ impl Parts<'_> {
         if !allowed {
             let message = "this certificate's role may not make this call";
             let refused =
-                refusal::refusal(refusal::Code::PermissionDenied, "WRONG_ROLE", message, "use another certificate");
+                refusal::refusal(Code::PermissionDenied, ErrorReason::WrongRole, message, "use another certificate");
             self.context.finish(call, Err(refused));
         }
         allowed

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use proto::{
+    ErrorReason,
     internal::{Refusal, call_request::Request},
     v1::Role,
 };
@@ -82,5 +83,5 @@ fn unconfirmed() -> Refusal {
     let message = "writes are paused until S3 confirms that no restored cluster has replaced this one";
     let hint = "restore the coordinators' access to S3; if nobody has run `restore` or `recover`, an admin can resume \
                 writes with `millgrid cluster confirm-active`";
-    refusal::refusal(refusal::Code::Unavailable, refusal::ACTIVE_UNCONFIRMED, message, hint)
+    refusal::refusal(refusal::Code::Unavailable, ErrorReason::ActiveUnconfirmed, message, hint)
 }

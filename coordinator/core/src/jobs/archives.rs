@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use proto::{
-    archives,
+    ErrorReason, archives,
     internal::{
         FindArchiveRequest, FindArchiveResponse, PinArchiveRequest, PutBlob, Refusal, call_response::Response,
         command::Command,
@@ -79,7 +79,7 @@ pub(crate) fn check_store(grid_prefix: &str) -> Result<(), Refusal> {
     }
     let message = "this grid has no S3 prefix in which to store directories and large files";
     let hint = "set `grid_prefix = \"s3://BUCKET/PREFIX/\"` in the configuration of the coordinators";
-    Err(refusal::refusal(Code::FailedPrecondition, "NO_ARCHIVE_STORE", message, hint))
+    Err(refusal::refusal(Code::FailedPrecondition, ErrorReason::NoArchiveStore, message, hint))
 }
 
 pub(crate) fn check_content(field: &str, hash: &[u8], size: u64) -> Result<(), Refusal> {
@@ -97,7 +97,7 @@ pub(crate) fn check_content(field: &str, hash: &[u8], size: u64) -> Result<(), R
 fn checked_key(context: &Context, asker: &Asker, hash: &[u8], size: u64) -> Result<String, Refusal> {
     let sample = JobSpec { archives: vec![Archive::default()], ..JobSpec::default() };
     if let Some(message) = NewField::of(&sample).and_then(|field| field.problem(context.state().rules_version())) {
-        return Err(refusal::refusal(Code::FailedPrecondition, NewField::REASON, message, NewField::HINT));
+        return Err(refusal::refusal(Code::FailedPrecondition, ErrorReason::RulesTooOld, message, NewField::HINT));
     }
     check_store(&context.settings().grid_prefix)?;
     check_content("", hash, size)?;

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use proto::{
+    ErrorReason,
     internal::{CancelTasks, Refusal, call_response::Response, command::Command},
     v1::{
         AttemptKey, InputData, Report, WantInput, WriteInputRequest, WriteInputResponse, coordinator_message::Message,
@@ -181,7 +182,7 @@ impl Inputs {
         let job = context.state().job(job_id).ok_or_else(|| refusal::job_not_found(job_id))?;
         if job.owner != caller.name {
             let message = format!("job {job_id} belongs to `{}`, and only its owner can write to its task", job.owner);
-            return Err(refusal::refusal(refusal::Code::PermissionDenied, "NOT_OWNER", message, ""));
+            return Err(refusal::refusal(refusal::Code::PermissionDenied, ErrorReason::NotOwner, message, ""));
         }
         if offset == 0 && !specs.takes_input(context.state(), job_id) {
             let hint = "submit it with `takes_input`, as `millgrid run` does when its own input is a pipe or a file";
@@ -193,7 +194,7 @@ impl Inputs {
         }
         if let Some(known) = self.writers.get(&job_id) {
             let message = "a newer call writes to this task";
-            let newer = refusal::refusal(refusal::Code::FailedPrecondition, "NEWER_CALL", message, "");
+            let newer = refusal::refusal(refusal::Code::FailedPrecondition, ErrorReason::NewerCall, message, "");
             // Calls may arrive in another order than they were made.
             if known.writer == writer && known.number > number {
                 return Err(newer);

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use proto::{
+    ErrorReason,
     internal::{Refusal, call_response::Response},
     v1::{self, ListProgressRequest, ListProgressResponse, ReportProgressRequest, ReportProgressResponse},
 };
@@ -55,7 +56,7 @@ impl Progress {
     pub(crate) fn report(&mut self, asker: &Asker, request: &ReportProgressRequest) -> Result<Response, Refusal> {
         let Some(task) = asker.parent else {
             let (message, hint) = ("only a task has progress to report", "call this from inside a task");
-            return Err(refusal::refusal(refusal::Code::FailedPrecondition, "NOT_A_TASK", message, hint));
+            return Err(refusal::refusal(refusal::Code::FailedPrecondition, ErrorReason::NotATask, message, hint));
         };
         if request.done > request.total {
             let message = format!("{} is more than the total of {}", request.done, request.total);

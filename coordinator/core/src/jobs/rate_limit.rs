@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::internal::Refusal;
+use proto::{ErrorReason, internal::Refusal};
 
 use crate::{
     core::context::Context,
@@ -35,7 +35,7 @@ impl Paces {
             }
             let message = format!("`{owner}` submits to queue `{queue}` more than {most} times a second");
             let hint = "submit many jobs in one call, or the tasks of an array";
-            Err(refusal::refusal(Code::ResourceExhausted, refusal::TOO_OFTEN, message, hint))
+            Err(refusal::refusal(Code::ResourceExhausted, ErrorReason::TooOften, message, hint))
         })
     }
 

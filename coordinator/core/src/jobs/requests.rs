@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use proto::{
+    ErrorReason,
     internal::{
         Caller, CancelTasks, JobSubmission, JobSubmissions, PutBlob, Refusal, RemoveJob, Request, RequeueTasks,
         RetryTasks, SetHold, SubmitJobs, command::Command, dependency::On,
@@ -200,7 +201,7 @@ pub(crate) fn retry(
     if specs.takes_input(context.state(), request.job_id) {
         let message = format!("the standard input of job {} is gone", request.job_id);
         let hint = "run it again, with its input";
-        return Err(refusal::refusal(refusal::Code::FailedPrecondition, "INPUT_GONE", message, hint));
+        return Err(refusal::refusal(refusal::Code::FailedPrecondition, ErrorReason::InputGone, message, hint));
     }
     let stamp = stamp(asker, &mut request, |request| &mut request.request_id);
     let tasks = selected(context.state(), request.job_id, &request.ranges)?;

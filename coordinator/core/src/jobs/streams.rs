@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use prost::Message;
 use proto::{
+    ErrorReason,
     internal::{Refusal, Request, StreamJobs, call_response, command::Command, stream_jobs},
     ranges::Effort,
     v1::{JobSpec, StreamJobsRequest, StreamJobsResponse, stream_jobs_response},
@@ -188,11 +189,11 @@ pub(crate) fn decided(context: &mut Context, call: CallId, closing: bool, outcom
         let refused = if none {
             let message = format!("the grid knows this stream up to number {last} only");
             let hint = "check which jobs were accepted, and send the others in a new stream";
-            refusal::refusal(refusal::Code::FailedPrecondition, "STREAM_FORGOTTEN", message, hint)
+            refusal::refusal(refusal::Code::FailedPrecondition, ErrorReason::StreamForgotten, message, hint)
         } else {
             let hint = "acknowledge the received answers with `answered_sequence`, and continue from there";
             let message = "too many jobs of this stream are unanswered";
-            refusal::refusal(refusal::Code::Unavailable, "STREAM_FULL", message, hint)
+            refusal::refusal(refusal::Code::Unavailable, ErrorReason::StreamFull, message, hint)
         };
         context.finish(call, Err(refused));
     }

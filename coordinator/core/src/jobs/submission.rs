@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use proto::{
+    ErrorReason,
     constraint::WORKER_LABEL,
     internal::{Dependency, JobSubmission, Refusal, dependency::On},
     legacy, limits,
@@ -50,12 +51,22 @@ pub(crate) fn admit_any_size(
     effort: &mut Effort,
 ) -> Result<JobSubmission, Refusal> {
     if let Some(message) = NewField::of(&spec).and_then(|field| field.problem(context.state().rules_version())) {
-        return Err(refusal::refusal(refusal::Code::FailedPrecondition, NewField::REASON, message, NewField::HINT));
+        return Err(refusal::refusal(
+            refusal::Code::FailedPrecondition,
+            ErrorReason::RulesTooOld,
+            message,
+            NewField::HINT,
+        ));
     }
     let names_worker = spec.constraints.iter().any(|one| one.labels().any(|label| label == WORKER_LABEL));
     let by_name = NewField { name: WORKER_LABEL, rules: scheduler::Feature::WorkerNames.since() };
     if let Some(message) = by_name.problem(context.state().rules_version()).filter(|_| names_worker) {
-        return Err(refusal::refusal(refusal::Code::FailedPrecondition, NewField::REASON, message, NewField::HINT));
+        return Err(refusal::refusal(
+            refusal::Code::FailedPrecondition,
+            ErrorReason::RulesTooOld,
+            message,
+            NewField::HINT,
+        ));
     }
     spec.current_staging = context.state().has(scheduler::Feature::CompleteOutputs)
         && (!spec.outputs.is_empty() || spec.checkpoint.is_some() || spec.image.is_some());
@@ -83,7 +94,7 @@ pub(crate) fn check_feasible(
     let Some(resources) = resources.filter(|_| !ceilings.is_empty()) else { return Ok(()) };
     scheduler::Pool::feasible(&ceilings, resources, alternatives).map_err(|message| {
         let hint = "ask for less, or add a pool with larger workers";
-        refusal::refusal(refusal::Code::FailedPrecondition, refusal::INFEASIBLE, message, hint)
+        refusal::refusal(refusal::Code::FailedPrecondition, ErrorReason::Infeasible, message, hint)
     })
 }
 

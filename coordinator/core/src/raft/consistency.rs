@@ -10,7 +10,10 @@ mod verdict;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use proto::internal::{Mark, MarkDigests, MemberReport, Refusal, command::Command};
+use proto::{
+    ErrorReason,
+    internal::{Mark, MarkDigests, MemberReport, Refusal, command::Command},
+};
 use scheduler::State;
 
 use self::verdict::{Verdict, compare};
@@ -105,7 +108,7 @@ impl Marks {
         let message =
             format!("the replicas differ after entry {index}, and no majority agrees; no new jobs until then");
         let hint = "start the coordinators that are down: the one that differs from the others stops by itself";
-        Err(refusal::refusal(refusal::Code::FailedPrecondition, refusal::DIVERGED, message, hint))
+        Err(refusal::refusal(refusal::Code::FailedPrecondition, ErrorReason::Diverged, message, hint))
     }
 
     /// Records the result of [`Effect::Digest`].

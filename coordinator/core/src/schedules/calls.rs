@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use proto::{
+    ErrorReason,
     internal::{
         BackfillSchedule, DeleteSchedule, FireSchedule, PauseSchedule, Refusal, Request, ResumeSchedule,
         ScheduleDefinition, SetSchedule, Slot, call_request::Request as Asked, call_response::Response,
@@ -49,7 +50,8 @@ pub(crate) fn check_rights(state: &State, asker: &Asker, request: &Asked) -> Res
         Asked::BackfillSchedule(asked) => ("", &*asked.name),
         _ => return Ok(()),
     };
-    let denied = |message: String, hint| refusal::refusal(Code::PermissionDenied, "PERMISSION_DENIED", message, hint);
+    let denied =
+        |message: String, hint| refusal::refusal(Code::PermissionDenied, ErrorReason::PermissionDenied, message, hint);
     if asker.caller.grant.as_ref().is_some_and(|grant| grant.task) {
         let hint = "call it from outside, with a certificate of your own";
         return Err(denied("a task may not change schedules".to_owned(), hint));
@@ -162,7 +164,7 @@ impl<'s> Handlers<'s> {
         let message =
             format!("the last slot of schedule `{name}` lies in the future, and the grid's clock may be wrong");
         let hint = "try again once the coordinators' clocks have agreed for a minute";
-        Err(refusal::refusal(Code::Unavailable, "CLOCK_UNTRUSTED", message, hint))
+        Err(refusal::refusal(Code::Unavailable, ErrorReason::ClockUntrusted, message, hint))
     }
 
     pub(crate) fn run(

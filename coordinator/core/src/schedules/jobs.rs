@@ -1,6 +1,7 @@
 //! The jobs of a run: the schedule's specs with the slot filled in, checked like a submit by the owner at this moment.
 
 use proto::{
+    ErrorReason,
     internal::{Caller, Grant, JobSubmission, Refusal, Slot, state_schedules::Schedule},
     limits::SCHEDULE_GROUPS_MS,
     ranges::Effort,
@@ -97,20 +98,21 @@ fn fill(spec: &mut JobSpec, name: &str, slot: &Slot) {
 
 /// The stored credentials, as far as they are still valid.
 pub(super) fn credentials(state: &State, schedule: &Schedule, time_ms: i64) -> Result<Caller, Refusal> {
-    let denied = |reason: &str, why: &str| {
+    let denied = |reason: ErrorReason, why: &str| {
         let message = format!("{why}; log in again, and run `millgrid schedule resume {}`", schedule.name);
         refusal::refusal(Code::PermissionDenied, reason, message, "")
     };
     // A caller without a grant is an admin, so a missing one must not be taken for an empty one.
-    let mut caller = schedule.caller.clone().ok_or_else(|| denied("NO_CREDENTIALS", "it has no credentials"))?;
+    let mut caller =
+        schedule.caller.clone().ok_or_else(|| denied(ErrorReason::NoCredentials, "it has no credentials"))?;
     let Some(grant) = &mut caller.grant else { return Ok(caller) };
     if token_expiry_ms(state, grant).is_some_and(|expiry_ms| expiry_ms <= time_ms) {
-        return Err(denied("TOKEN_EXPIRED", "its owner's token has expired"));
+        return Err(denied(ErrorReason::TokenExpired, "its owner's token has expired"));
     }
     if groups_expiry_ms(schedule, grant).is_some_and(|expiry_ms| expiry_ms <= time_ms) {
         grant.groups.clear();
         if Rights::of(state, &caller).roles().is_empty() {
-            return Err(denied("GROUPS_EXPIRED", "its owner's groups are more than 30 days old"));
+            return Err(denied(ErrorReason::GroupsExpired, "its owner's groups are more than 30 days old"));
         }
     }
     Ok(caller)

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use proto::{
+    ErrorReason,
     internal::{NoteRefusal, Refusal, Request, call_response::Response, command::Command},
     limits::EXEC_PIECE_BYTES,
     v1::{ExecAnswer, ExecOrder, ExecTaskRequest, coordinator_message::Message, exec_answer, exec_task_request::Step},
@@ -105,7 +106,10 @@ impl Execs {
             }
             Some(exec_answer::Result::Refusal(why)) => {
                 let hint = "check the task with `millgrid explain`, and try again";
-                context.finish(call, Err(refusal(Code::FailedPrecondition, "EXEC_REFUSED", staging::line(&why), hint)));
+                context.finish(
+                    call,
+                    Err(refusal(Code::FailedPrecondition, ErrorReason::ExecRefused, staging::line(&why), hint)),
+                );
             }
             Some(exec_answer::Result::Response(_)) | None => context.finish(call, Err(no_answer())),
         }
@@ -156,7 +160,7 @@ fn locate(state: &State, request: &ExecTaskRequest, is_start: bool) -> Result<(S
     let job = request.job_id;
     let not_running = |what: &str| {
         let hint = format!("a command needs a running task; see `millgrid show {job} --tasks`");
-        refusal(Code::FailedPrecondition, "NOT_RUNNING", format!("{what} is not running"), &hint)
+        refusal(Code::FailedPrecondition, ErrorReason::NotRunning, format!("{what} is not running"), &hint)
     };
     if state.gone(job).is_some() {
         return Err(not_running(&format!("job {job}")));
@@ -176,5 +180,5 @@ fn locate(state: &State, request: &ExecTaskRequest, is_start: bool) -> Result<(S
 
 fn no_answer() -> Refusal {
     let hint = "call again; a worker of a release without `task exec` has to be upgraded first";
-    refusal(Code::Unavailable, "WORKER_SILENT", "the task's worker doesn't answer", hint)
+    refusal(Code::Unavailable, ErrorReason::WorkerSilent, "the task's worker doesn't answer", hint)
 }

@@ -13,7 +13,7 @@ use std::{
 };
 
 use proto::{
-    Timestamp,
+    ErrorReason, Timestamp,
     internal::{DrainWorker, ExpireSession, Grant, NoteSilence, OpenSession, WorkerReport, command::Command},
     legacy::WorkerRelease,
     v1::{
@@ -21,7 +21,7 @@ use proto::{
         coordinator_message::Message, report_item, worker_message::Message as Said,
     },
 };
-use scheduler::{Feature, NAME_TAKEN, Outcome, Rejection, SessionView, State, Verdict};
+use scheduler::{Feature, Outcome, Rejection, SessionView, State, Verdict};
 
 use self::{machines::sentence, notes::Notes};
 use crate::{
@@ -364,7 +364,7 @@ impl Sessions {
             Ok(Outcome::Session(session)) => self.attach(context, call, session, 1, &[]),
             Ok(_) => context.finish(call, Err(refusal::leader_changed())),
             // Two machines asked for the name at once, and the other one has it.
-            Err(rejection) if rejection.reason == NAME_TAKEN => {
+            Err(rejection) if rejection.reason == ErrorReason::NameTaken => {
                 machines::ask_to_wait(context, call, sentence(&rejection))
             }
             Err(rejection) => context.finish(call, Err(rejection.into())),
@@ -436,8 +436,12 @@ impl Sessions {
     }
 
     fn end_stream_as_old(&mut self, context: &mut Context, call: CallId) {
-        let refused =
-            refusal::refusal(refusal::Code::FailedPrecondition, "OLD_CONNECTION", "a newer connection took over", "");
+        let refused = refusal::refusal(
+            refusal::Code::FailedPrecondition,
+            ErrorReason::OldConnection,
+            "a newer connection took over",
+            "",
+        );
         context.finish(call, Err(refused));
     }
 

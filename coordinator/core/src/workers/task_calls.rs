@@ -4,6 +4,7 @@
 //! *Invariant*: a worker can act only for the owners of the attempts that it currently holds.
 
 use proto::{
+    ErrorReason,
     internal::{CallRequest, Caller, Grant, Refusal, TaskCall, call_request::Request},
     v1::{AttemptKey, ListOutputsRequest, ParentTask, Role},
 };
@@ -62,7 +63,7 @@ pub(crate) fn of_input(
         let message = "no task of this worker has this job's outputs as an input";
         return Err(refusal::refusal(
             refusal::Code::PermissionDenied,
-            "WRONG_ROLE",
+            ErrorReason::WrongRole,
             message,
             "use a client's certificate",
         ));
@@ -77,7 +78,7 @@ pub(crate) fn submitter_of(state: &State, worker: &Caller, key: &AttemptKey) -> 
     let over = || {
         let message = "the task that makes this call has ended, or has moved to another worker";
         let hint = "a process that outlives its task needs a certificate of its own";
-        refusal::refusal(refusal::Code::PermissionDenied, "TASK_IS_OVER", message, hint)
+        refusal::refusal(refusal::Code::PermissionDenied, ErrorReason::TaskIsOver, message, hint)
     };
     certified::session_of(state, worker).ok_or_else(over)?;
     let owner = state.owner_leased_to(&worker.name, key).ok_or_else(over)?;

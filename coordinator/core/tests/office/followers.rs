@@ -1,7 +1,7 @@
 //! Reads at a coordinator that follows.
 
 use bytes::Bytes;
-use coordinator_core::{CallId, Input, answered_anywhere, refusal};
+use coordinator_core::{CallId, Input, answered_anywhere};
 use proto::internal::call_request::Request;
 use proto::v1::{CancelJobRequest, ListQueuesRequest};
 
@@ -33,7 +33,7 @@ impl Office {
     fn check_refused(&self, calls: &[u64]) {
         let refused: Vec<u64> = self.refused.iter().map(|(call, _)| call.0).collect();
         assert_eq!(refused, calls);
-        assert!(self.refused.iter().all(|(_, refusal)| refusal.reason == refusal::NOT_LEADER));
+        assert!(self.refused.iter().all(|(_, refusal)| refusal.reason == "NOT_LEADER"));
         assert!(self.others.is_empty(), "{:?}", self.others);
     }
 }

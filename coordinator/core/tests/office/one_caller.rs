@@ -1,6 +1,6 @@
 //! Bounds on the cost of one caller that never reads, or asks for a lot.
 
-use coordinator_core::{CallId, Input, limits, refusal};
+use coordinator_core::{CallId, Input, limits};
 use proto::internal::call_request::Request;
 use proto::v1::{JobSpec, ReadLogsRequest, Resources, WatchJobsRequest};
 
@@ -27,7 +27,7 @@ fn a_watch_that_nobody_reads_ends_with_a_reason_and_another_goes_on() {
     assert_eq!(office.refused, []);
     office.pass(1);
     let [(call, refused)] = &office.refused[..] else { panic!("{:?}", office.refused) };
-    assert_eq!((call, refused.reason.as_str(), refused.code), (&CallId(WATCH), refusal::NOT_READ, 14));
+    assert_eq!((call, refused.reason.as_str(), refused.code), (&CallId(WATCH), "NOT_READ", 14));
     // A new watch resumes from the last message that was read, and misses nothing.
     let resume_token = office.told(WATCH)[3].resume_token.clone();
     let request = WatchJobsRequest { labels: labelled().labels, resume_token, ..WatchJobsRequest::default() };

@@ -14,7 +14,7 @@ use crate::{
 /// The calls that were refused since the last look, all for the lack of a confirmation.
 fn paused(office: &mut Office) -> Vec<u64> {
     let check = |(CallId(call), why): (CallId, proto::internal::Refusal)| {
-        assert_eq!((why.code, &*why.reason), (refusal::Code::Unavailable as i32, refusal::ACTIVE_UNCONFIRMED));
+        assert_eq!((why.code, &*why.reason), (refusal::Code::Unavailable as i32, "ACTIVE_UNCONFIRMED"));
         call
     };
     office.refused.drain(..).map(check).collect()

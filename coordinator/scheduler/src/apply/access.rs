@@ -5,6 +5,7 @@ mod names;
 use std::sync::Arc;
 
 use proto::{
+    ErrorReason,
     internal::{CreateToken, RevokeToken, SetRevocation, SetRole, SetSecret, UseToken},
     secrets::Source,
     v1::{RoleBinding, SecretGrant, UserRole},
@@ -47,14 +48,14 @@ impl State {
         }
         if self.access.tokens.contains_key(token_id(&create.secret_hash).as_str()) {
             let message = "there is a token with this secret already";
-            return Err(Rejection::new(Code::AlreadyExists, "TOKEN_EXISTS", "secret_hash", message)
+            return Err(Rejection::new(Code::AlreadyExists, ErrorReason::TokenExists, "secret_hash", message)
                 .hint("generate another secret"));
         }
         self.admit_token_name(create)?;
         let living = self.access.tokens.values().filter(|token| token.until_ms > self.time_ms).count();
         if living >= limits::TOKENS {
             let message = format!("there are {living} tokens, which is the limit");
-            return Err(Rejection::exhausted("TOO_MANY_TOKENS", "", message)
+            return Err(Rejection::exhausted(ErrorReason::TooManyTokens, "", message)
                 .hint("revoke unused tokens; list them with `millgrid token ls`"));
         }
         Ok(())
@@ -65,7 +66,7 @@ impl State {
             return Ok(());
         }
         let message = format!("there is no token `{}`", revoke.id.chars().take(40).collect::<String>());
-        Err(Rejection::new(Code::NotFound, "TOKEN_NOT_FOUND", "id", message).hint(
+        Err(Rejection::new(Code::NotFound, ErrorReason::TokenNotFound, "id", message).hint(
             "list them with `millgrid token ls`; revoke an identity or an expired token with `millgrid cluster revoke \
              token:NAME_OR_ID`",
         ))
@@ -85,7 +86,7 @@ impl State {
             return Ok(());
         }
         let message = "this token is invalid: it has expired, is used up, or was revoked";
-        Err(Rejection::new(Code::PermissionDenied, "TOKEN_INVALID", "token", message)
+        Err(Rejection::new(Code::PermissionDenied, ErrorReason::TokenInvalid, "token", message)
             .hint("ask an admin for another: `millgrid token create`"))
     }
 
@@ -102,15 +103,14 @@ impl State {
                 return Ok(());
             }
             let message = format!("`{subject}` has no such role{}", in_queue(queue));
-            return Err(Rejection::new(Code::NotFound, "ROLE_NOT_FOUND", "role", message)
+            return Err(Rejection::new(Code::NotFound, ErrorReason::RoleNotFound, "role", message)
                 .hint("list the granted roles with `millgrid role ls`"));
         }
         check_role(self, role, queue)?;
         if self.access.roles.len() >= limits::ROLES {
             let message = format!("there are {} roles, which is the limit", self.access.roles.len());
-            return Err(
-                Rejection::exhausted("TOO_MANY_ROLES", "", message).hint("grant roles to groups instead of users")
-            );
+            return Err(Rejection::exhausted(ErrorReason::TooManyRoles, "", message)
+                .hint("grant roles to groups instead of users"));
         }
         Ok(())
     }
@@ -130,12 +130,12 @@ impl State {
         let is_granted = secrets.contains(&(source.as_str().into(), owner.as_str().into(), queue.as_str().into()));
         if set.revoked && !is_granted {
             let message = format!("`{source}` has no grant for this owner and queue");
-            return Err(Rejection::new(Code::NotFound, "SECRET_NOT_FOUND", "source", message)
+            return Err(Rejection::new(Code::NotFound, ErrorReason::SecretNotFound, "source", message)
                 .hint("list the grants with `millgrid secret ls`"));
         }
         if !set.revoked && !is_granted && secrets.len() >= limits::SECRETS {
             let message = format!("{} secrets are granted, which is the limit", secrets.len());
-            return Err(Rejection::exhausted("TOO_MANY_SECRETS", "", message).hint("grant them to queues"));
+            return Err(Rejection::exhausted(ErrorReason::TooManySecrets, "", message).hint("grant them to queues"));
         }
         Ok(())
     }
@@ -147,12 +147,12 @@ impl State {
         }
         if set.lifted && !self.access.revocations.contains_key(set.subject.as_str()) {
             let message = format!("`{}` isn't revoked", set.subject);
-            return Err(Rejection::new(Code::NotFound, "REVOCATION_NOT_FOUND", "subject", message)
+            return Err(Rejection::new(Code::NotFound, ErrorReason::RevocationNotFound, "subject", message)
                 .hint("list the revocations with `millgrid cluster revoke`"));
         }
         if !set.lifted && self.access.revocations.len() >= limits::REVOCATIONS {
             let message = format!("there are {} revocations, which is the limit", self.access.revocations.len());
-            return Err(Rejection::exhausted("TOO_MANY_REVOCATIONS", "", message)
+            return Err(Rejection::exhausted(ErrorReason::TooManyRevocations, "", message)
                 .hint("lift those of certificates that have expired"));
         }
         Ok(())
@@ -191,8 +191,13 @@ fn check_role(state: &State, role: UserRole, queue: &str) -> Result<(), Rejectio
 /// Refuses a queue that is named and doesn't exist.
 fn check_queue(state: &State, queue: &str) -> Result<(), Rejection> {
     if !queue.is_empty() && !state.queues.contains_key(queue) {
-        return Err(Rejection::new(Code::NotFound, "QUEUE_NOT_FOUND", "queue", format!("there is no queue `{queue}`"))
-            .hint("list them with `millgrid queue ls`"));
+        return Err(Rejection::new(
+            Code::NotFound,
+            ErrorReason::QueueNotFound,
+            "queue",
+            format!("there is no queue `{queue}`"),
+        )
+        .hint("list them with `millgrid queue ls`"));
     }
     Ok(())
 }

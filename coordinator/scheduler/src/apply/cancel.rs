@@ -4,6 +4,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use proto::{
+    ErrorReason,
     internal::{CancelTasks, OrdinalRange},
     v1::{AttemptKey, Cause},
 };
@@ -48,7 +49,7 @@ pub(super) fn admit_selection(job: &Job, selection: &[OrdinalRange]) -> Result<(
         Some(run) => {
             let position = u64::from(run.first).max(count);
             let message = format!("the job has {count} tasks, none at position {position}");
-            Err(Rejection::new(crate::Code::NotFound, "TASK_NOT_FOUND", "ranges", message))
+            Err(Rejection::new(crate::Code::NotFound, ErrorReason::TaskNotFound, "ranges", message))
         }
     }
 }

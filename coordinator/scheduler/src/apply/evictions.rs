@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::{
+    ErrorReason,
     internal::{CancelTasks, JobSubmission, OrdinalRange, Preempt, RequeueTasks, preempt},
     v1::{AttemptKey, Cause},
 };
@@ -69,7 +70,7 @@ impl State {
             return Ok(());
         }
         let message = format!("queue `{name}` is preemptible, so it takes no job that may run at most once");
-        Err(Rejection::conflict("PREEMPTIBLE_QUEUE", message)
+        Err(Rejection::conflict(ErrorReason::PreemptibleQueue, message)
             .field("at_most_once")
             .hint("submit it to another queue, or allow it to be restarted"))
     }
@@ -77,7 +78,7 @@ impl State {
     pub(crate) fn admit_requeue(&self, requeue: &RequeueTasks) -> Result<(), Rejection> {
         let id = requeue.job_id;
         let not_running = |message: String| {
-            Rejection::conflict("NOT_RUNNING", message)
+            Rejection::conflict(ErrorReason::NotRunning, message)
                 .hint(format!("queued tasks start by themselves, and `millgrid retry {id}` runs finished ones again"))
         };
         let Some(job) = self.jobs.get(id) else {
@@ -89,7 +90,7 @@ impl State {
         admit_selection(job, &requeue.tasks)?;
         if job.terms.at_most_once {
             let message = format!("job {id} may run at most once, so it can't be requeued");
-            return Err(Rejection::conflict("AT_MOST_ONCE", message).hint("cancel it, and submit it again"));
+            return Err(Rejection::conflict(ErrorReason::AtMostOnce, message).hint("cancel it, and submit it again"));
         }
         job.admit_all_nodes(&requeue.tasks, "requeue")?;
         // Tasks that are being evicted or requeued already make no difference: they end as the caller wants.

@@ -1,6 +1,6 @@
 //! Hold and release: whether a job's queued tasks may be granted. Running tasks are not affected.
 
-use proto::internal::SetHold;
+use proto::{ErrorReason, internal::SetHold};
 
 use super::Step;
 use crate::{Outcome, Rejection, State};
@@ -9,7 +9,10 @@ impl State {
     pub(crate) fn admit_hold(&self, hold: &SetHold) -> Result<(), Rejection> {
         if self.has_ended("job_id", hold.job_id)? {
             let verb = if hold.hold { "held" } else { "released" };
-            return Err(Rejection::conflict("JOB_ENDED", format!("job {} has ended and can't be {verb}", hold.job_id)));
+            return Err(Rejection::conflict(
+                ErrorReason::JobEnded,
+                format!("job {} has ended and can't be {verb}", hold.job_id),
+            ));
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proto::{internal::JobSubmission, v1::Resources};
+use proto::{ErrorReason, internal::JobSubmission, v1::Resources};
 
 use crate::{Code, Rejection, State, job::admit_terms, limits};
 
@@ -29,7 +29,7 @@ impl State {
             if total == 0 {
                 return Err(Rejection::new(
                     Code::NotFound,
-                    "LICENSE_NOT_FOUND",
+                    ErrorReason::LicenseNotFound,
                     "licenses",
                     format!("there is no license `{name}`"),
                 )
@@ -37,7 +37,7 @@ impl State {
             }
             if u64::from(*count) > total {
                 let message = format!("a task needs {count} of the license `{name}`, and there are {total}");
-                return Err(Rejection::conflict("INFEASIBLE", message).field("licenses"));
+                return Err(Rejection::conflict(ErrorReason::Infeasible, message).field("licenses"));
             }
         }
         Ok(())

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use proto::{
+    ErrorReason,
     internal::{ForgetMachine, NameMachine, RetireMachine, SetPool, StartMachines},
     v1::Capacity,
 };
@@ -30,7 +31,7 @@ impl State {
         let Some(known) = known else {
             if !set.create {
                 let message = format!("there is no pool `{}`", name.chars().take(40).collect::<String>());
-                return Err(Rejection::new(Code::NotFound, "POOL_NOT_FOUND", "name", message)
+                return Err(Rejection::new(Code::NotFound, ErrorReason::PoolNotFound, "name", message)
                     .hint("list them with `millgrid pool ls`"));
             }
             admit_name(name)?;
@@ -42,7 +43,9 @@ impl State {
             }
             if self.pools.len() >= limits::POOLS {
                 let message = format!("there are {} pools, which is the limit", self.pools.len());
-                return Err(Rejection::exhausted("TOO_MANY_POOLS", "name", message).hint("delete one that isn't used"));
+                return Err(
+                    Rejection::exhausted(ErrorReason::TooManyPools, "name", message).hint("delete one that isn't used")
+                );
             }
             if set.max.is_none() {
                 return Err(Rejection::invalid("max", "a new pool needs a maximum").hint("e.g. `--max 10`"));
@@ -56,17 +59,19 @@ impl State {
         };
         if set.create && !known.accepts_create {
             let message = format!("there is a pool `{name}` already");
-            return Err(Rejection::new(Code::AlreadyExists, "POOL_EXISTS", "name", message)
+            return Err(Rejection::new(Code::AlreadyExists, ErrorReason::PoolExists, "name", message)
                 .hint(format!("change it with `millgrid pool set {name}`")));
         }
         if set.removed && !known.machines.is_empty() {
             let message = format!("pool `{name}` has {} machines", known.machines.len());
-            return Err(Rejection::conflict("POOL_NOT_EMPTY", message)
+            return Err(Rejection::conflict(ErrorReason::PoolNotEmpty, message)
                 .hint(format!("`millgrid pool set {name} --min 0 --max 0` stops them when they are idle")));
         }
         if set.removed && !known.stopped.is_empty() && self.deleted_pools.len() >= limits::POOLS {
             let message = format!("the machines of {} deleted pools are still being stopped", limits::POOLS);
-            return Err(Rejection::exhausted("TOO_MANY_POOLS", "name", message).hint("try again in three minutes"));
+            return Err(
+                Rejection::exhausted(ErrorReason::TooManyPools, "name", message).hint("try again in three minutes")
+            );
         }
         self.admit_groups(set)?;
         admit_terms(set, known)
@@ -108,7 +113,7 @@ impl State {
         for (pool, others) in others {
             if let Some(name) = groups.iter().find(|name| others.group(name).is_some()) {
                 let message = format!("group `{name}` belongs to pool `{pool}`");
-                return Err(Rejection::conflict("GROUP_IN_USE", message).hint("a group serves one pool"));
+                return Err(Rejection::conflict(ErrorReason::GroupInUse, message).hint("a group serves one pool"));
             }
         }
         Ok(())

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use proto::{
+    ErrorReason,
     internal::{CreateQueue, DeleteQueue, SetFairShare, SetLicense, SetQueue, SetQuota, command::Command},
     v1::{Placement, QueueSettings},
 };
@@ -20,12 +21,14 @@ impl State {
         admit_name(&create.name)?;
         if self.queues.contains_key(create.name.as_str()) {
             let message = format!("there is a queue `{}` already", create.name);
-            return Err(Rejection::new(Code::AlreadyExists, "QUEUE_EXISTS", "name", message)
+            return Err(Rejection::new(Code::AlreadyExists, ErrorReason::QueueExists, "name", message)
                 .hint(format!("change it with `millgrid queue set {}`", create.name)));
         }
         if self.queues.len() >= limits::QUEUES {
             let message = format!("there are {} queues, which is the limit", self.queues.len());
-            return Err(Rejection::exhausted("TOO_MANY_QUEUES", "name", message).hint("delete one that isn't used"));
+            return Err(
+                Rejection::exhausted(ErrorReason::TooManyQueues, "name", message).hint("delete one that isn't used")
+            );
         }
         create.settings.as_ref().map_or(Ok(()), admit_settings)
     }
@@ -39,12 +42,12 @@ impl State {
         self.admit_queue(&delete.name)?;
         if delete.name == DEFAULT {
             let message = format!("queue `{DEFAULT}` can't be deleted: it takes the jobs that name none");
-            return Err(Rejection::conflict("DEFAULT_QUEUE", message).hint("pause it instead"));
+            return Err(Rejection::conflict(ErrorReason::DefaultQueue, message).hint("pause it instead"));
         }
         let open = self.open_jobs_in(&delete.name);
         if open > 0 {
             let message = format!("queue `{}` has {open} jobs that have not ended", delete.name);
-            return Err(Rejection::conflict("QUEUE_NOT_EMPTY", message)
+            return Err(Rejection::conflict(ErrorReason::QueueNotEmpty, message)
                 .hint(format!("let it run empty with `millgrid queue drain {}`, or cancel them", delete.name)));
         }
         Ok(())
@@ -60,12 +63,12 @@ impl State {
         if set.removed && !quotas.has(owner) {
             let whose = if owner.is_empty() { "of each owner".to_owned() } else { format!("of `{owner}`") };
             let message = format!("queue `{}` has no quota {whose}", set.queue);
-            return Err(Rejection::new(Code::NotFound, "QUOTA_NOT_FOUND", "owner", message)
+            return Err(Rejection::new(Code::NotFound, ErrorReason::QuotaNotFound, "owner", message)
                 .hint(format!("list its quotas with `millgrid queue show {}`", set.queue)));
         }
         if !set.removed && !quotas.has(owner) && quotas.len() >= limits::QUOTAS {
             let message = format!("queue `{}` has {} quotas, which is the limit", set.queue, quotas.len());
-            return Err(Rejection::exhausted("TOO_MANY_QUOTAS", "owner", message)
+            return Err(Rejection::exhausted(ErrorReason::TooManyQuotas, "owner", message)
                 .hint("set a default quota for all owners by omitting the name"));
         }
         Ok(())
@@ -76,7 +79,7 @@ impl State {
             return Ok(());
         }
         let message = format!("there is no queue `{name}`");
-        Err(Rejection::new(Code::NotFound, "QUEUE_NOT_FOUND", "name", message)
+        Err(Rejection::new(Code::NotFound, ErrorReason::QueueNotFound, "name", message)
             .hint("list them with `millgrid queue ls`"))
     }
 
@@ -99,7 +102,7 @@ impl State {
         let known = self.licenses.by_name.contains_key(set.name.as_str());
         if !known && self.licenses.by_name.len() >= limits::LICENSES {
             let message = format!("there are {} licenses, which is the limit", self.licenses.by_name.len());
-            return Err(Rejection::exhausted("TOO_MANY_LICENSES", "name", message));
+            return Err(Rejection::exhausted(ErrorReason::TooManyLicenses, "name", message));
         }
         Ok(())
     }

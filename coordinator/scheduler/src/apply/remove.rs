@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use proto::internal::RemoveJob;
+use proto::{ErrorReason, internal::RemoveJob};
 
 use super::Step;
 use crate::{Outcome, Rejection, State, history::Cut};
@@ -27,22 +27,29 @@ impl State {
     pub(crate) fn admit_remove(&self, remove: &RemoveJob) -> Result<(), Rejection> {
         let id = remove.job_id;
         if !self.has_ended("job_id", id)? {
-            return Err(Rejection::conflict("JOB_NOT_ENDED", format!("job {id} has not ended and can't be removed"))
-                .hint(format!("wait for it, or end it with `millgrid cancel {id}`")));
+            return Err(Rejection::conflict(
+                ErrorReason::JobNotEnded,
+                format!("job {id} has not ended and can't be removed"),
+            )
+            .hint(format!("wait for it, or end it with `millgrid cancel {id}`")));
         }
         let edges = (id, 0)..=(id, u64::MAX);
         // A retry of such a job would take the missing tasks for succeeded ones.
         if let Some((_, other)) = self.indexes.twins.range(edges.clone()).next() {
-            return Err(Rejection::conflict("JOB_NEEDED", format!("job {other} depends on job {id} task by task"))
-                .hint(format!("remove both with `millgrid job rm {id} {other}`, once they have ended")));
+            return Err(Rejection::conflict(
+                ErrorReason::JobNeeded,
+                format!("job {other} depends on job {id} task by task"),
+            )
+            .hint(format!("remove both with `millgrid job rm {id} {other}`, once they have ended")));
         }
         // A dependent may still have to stage this job's outputs.
         match self.indexes.open_dependents.range(edges).next_back() {
             None => Ok(()),
-            Some((_, other)) => {
-                Err(Rejection::conflict("JOB_NEEDED", format!("job {other} depends on job {id} and has not ended"))
-                    .hint(format!("wait for it, or end it with `millgrid cancel {other}`")))
-            }
+            Some((_, other)) => Err(Rejection::conflict(
+                ErrorReason::JobNeeded,
+                format!("job {other} depends on job {id} and has not ended"),
+            )
+            .hint(format!("wait for it, or end it with `millgrid cancel {other}`"))),
         }
     }
 }

@@ -2,6 +2,7 @@
 //! touched.
 
 use proto::{
+    ErrorReason,
     internal::RetryTasks,
     v1::{Cause, Resources},
 };
@@ -28,7 +29,7 @@ impl State {
                 return Rejection::job_not_found("job_id", id);
             }
             let message = format!("job {id} has moved to the history and can't be retried");
-            Rejection::conflict("JOB_MOVED", message)
+            Rejection::conflict(ErrorReason::JobMoved, message)
                 .hint("submit it again; `millgrid cluster history` shows how long ended jobs can be retried")
         })?;
         admit_selection(job, &retry.tasks)?;
@@ -43,7 +44,8 @@ impl State {
         };
         if job.counts.publishing > 0 && spans.iter().any(publishing) {
             let message = format!("outputs of job {id} are being published: those tasks can't be retried now");
-            return Err(Rejection::conflict("PUBLISHING", message).hint("retry when it has ended, or name other tasks"));
+            return Err(Rejection::conflict(ErrorReason::Publishing, message)
+                .hint("retry when it has ended, or name other tasks"));
         }
         let count: u64 = places(is_failed_only(job, retry))
             .iter()
@@ -52,13 +54,13 @@ impl State {
         if count == 0 {
             let kind = if retry.failed_only { "failed" } else { "ended" };
             return Err(Rejection::conflict(
-                "NOTHING_TO_RETRY",
+                ErrorReason::NothingToRetry,
                 format!("job {id} has no matching task that has {kind}"),
             ));
         }
         if !self.queues.contains_key(&job.terms.queue) {
             let message = format!("the queue `{}` of job {id} was deleted", job.terms.queue);
-            return Err(Rejection::conflict("QUEUE_NOT_FOUND", message)
+            return Err(Rejection::conflict(ErrorReason::QueueNotFound, message)
                 .hint(format!("create it again with `millgrid queue create {}`", job.terms.queue)));
         }
         if self.has(Feature::Quotas) {
@@ -66,12 +68,14 @@ impl State {
         }
         if job.terms.at_most_once && self.started_once(job, &spans, retry.failed_only) {
             let message = format!("job {id} may run at most once, and these tasks may have started");
-            return Err(Rejection::conflict("AT_MOST_ONCE", message).hint("submit it as a new job"));
+            return Err(Rejection::conflict(ErrorReason::AtMostOnce, message).hint("submit it as a new job"));
         }
         if self.has(Feature::OwnerShares) {
             self.admit_share(&job.terms.owner, Holdings::of_tasks(count, job.terms.ask.has_outputs))?;
         } else if self.indexes.owners.all.tasks + count > limits::UNENDED_TASKS {
-            return Err(Rejection::exhausted("TOO_MANY_TASKS", "ranges", "the grid is full").hint("retry it later"));
+            return Err(
+                Rejection::exhausted(ErrorReason::TooManyTasks, "ranges", "the grid is full").hint("retry it later")
+            );
         }
         self.admit_dependencies_of_retry(id, job)
     }
@@ -91,7 +95,7 @@ impl State {
                 } else {
                     format!("retry job {other} first")
                 };
-                return Err(Rejection::conflict("DEPENDENCY", message).hint(hint));
+                return Err(Rejection::conflict(ErrorReason::Dependency, message).hint(hint));
             }
         }
         Ok(())

@@ -4,6 +4,7 @@ mod fire;
 mod refusals;
 
 use proto::{
+    ErrorReason,
     internal::{
         BackfillSchedule, Caller, DeleteSchedule, PauseSchedule, Request, ResumeSchedule, SetSchedule,
         state_schedules::Schedule,
@@ -50,8 +51,11 @@ impl State {
         self.admit_credentials(set.caller.as_ref())?;
         let is_stored = |hash: &[u8]| Hash::try_from(hash).is_ok_and(|hash| self.blobs.stored.contains_key(&hash));
         if !definition.blobs.iter().all(|hash| is_stored(hash)) {
-            return Err(Rejection::conflict("BLOB_NOT_FOUND", "the schedule refers to a blob that isn't stored")
-                .hint("upload it again: a blob that nothing refers to is kept for an hour"));
+            return Err(Rejection::conflict(
+                ErrorReason::BlobNotFound,
+                "the schedule refers to a blob that isn't stored",
+            )
+            .hint("upload it again: a blob that nothing refers to is kept for an hour"));
         }
         let owner = owner_of(&set.request);
         let before = self.find_schedule(owner, &set.name).ok().and_then(|schedule| schedule.definition.as_ref());
@@ -61,7 +65,7 @@ impl State {
             let most = share(limits::SCHEDULES as u64, others).min(limits::SCHEDULES_OF_AN_OWNER as u64);
             if count >= most {
                 let message = format!("`{owner}` has {count} schedules, and may have {most}");
-                return Err(Rejection::exhausted("TOO_MANY_SCHEDULES", "name", message)
+                return Err(Rejection::exhausted(ErrorReason::TooManySchedules, "name", message)
                     .hint("remove some with `millgrid schedule rm`, or let one schedule submit an array"));
             }
         }
@@ -75,7 +79,7 @@ impl State {
         let caller = caller.ok_or_else(|| Rejection::invalid("caller", "the owner's credentials are missing"))?;
         if self.is_caller_revoked(caller) {
             let message = format!("`{}` was revoked", caller.name);
-            return Err(Rejection::new(Code::PermissionDenied, "REVOKED", "", message).hint("ask an admin"));
+            return Err(Rejection::new(Code::PermissionDenied, ErrorReason::Revoked, "", message).hint("ask an admin"));
         }
         Ok(())
     }
@@ -95,7 +99,7 @@ impl State {
         if !schedule.backfill.is_empty() {
             let (name, count) = (&schedule.name, schedule.backfill.len());
             let message = format!("schedule `{name}` has a backfill with {count} slots to go");
-            return Err(Rejection::conflict("BACKFILL_RUNNING", message)
+            return Err(Rejection::conflict(ErrorReason::BackfillRunning, message)
                 .hint(format!("wait for it, or drop it with `millgrid schedule pause {name}`")));
         }
         self.admit_credentials(backfill.caller.as_ref())

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use proto::{
+    ErrorReason,
     internal::{DrainWorker, ExpireSession, NoteSilence, NoteWorker, OpenSession, SetCordon},
     v1::{AttemptKey, Cause, Ended, Machine},
 };
@@ -45,7 +46,7 @@ impl State {
         }
         if self.sessions.len() >= limits::SESSIONS && !self.indexes.workers.contains_key(open.worker.as_str()) {
             let message = format!("{} workers have joined, which is the limit", self.sessions.len());
-            return Err(Rejection::exhausted("TOO_MANY_SESSIONS", "worker", message));
+            return Err(Rejection::exhausted(ErrorReason::TooManySessions, "worker", message));
         }
         self.admit_machine(&open.worker, open.machine.as_ref())
     }
@@ -77,7 +78,7 @@ impl State {
                 );
                 let hint = "this one joins when that session is over; if both are to work, give each a certificate of \
                             its own name with `millgrid cluster issue-cert`";
-                Err(Rejection::conflict(NAME_TAKEN, message).hint(hint))
+                Err(Rejection::conflict(ErrorReason::NameTaken, message).hint(hint))
             }
             _ => Ok(()),
         }
@@ -105,10 +106,10 @@ impl State {
         }
         if session == 0 || session > self.session_workers.len() as u64 {
             let message = format!("there is no session {session}");
-            return Err(Rejection::new(Code::NotFound, "SESSION_NOT_FOUND", "session", message));
+            return Err(Rejection::new(Code::NotFound, ErrorReason::SessionNotFound, "session", message));
         }
         let message = format!("session {session} has ended");
-        Err(Rejection::conflict("SESSION_ENDED", message).hint("open a new session"))
+        Err(Rejection::conflict(ErrorReason::SessionEnded, message).hint("open a new session"))
     }
 
     pub(crate) fn admit_cordon(&self, set: &SetCordon) -> Result<(), Rejection> {
@@ -117,9 +118,8 @@ impl State {
         };
         if !set.cordoned && session.draining.is_some() {
             let message = format!("worker `{}` is draining, which can't be undone", set.worker);
-            return Err(
-                Rejection::conflict("WORKER_DRAINING", message).hint("restart the worker to return it to service")
-            );
+            return Err(Rejection::conflict(ErrorReason::WorkerDraining, message)
+                .hint("restart the worker to return it to service"));
         }
         Ok(())
     }
@@ -129,7 +129,7 @@ impl State {
             Some(session) if drain.session == 0 || drain.session == *session => Ok(()),
             Some(_) => {
                 let message = format!("session {} of worker `{}` has ended", drain.session, drain.worker);
-                Err(Rejection::conflict("SESSION_ENDED", message).hint("open a new session"))
+                Err(Rejection::conflict(ErrorReason::SessionEnded, message).hint("open a new session"))
             }
             None => Err(worker_not_found(&drain.worker)),
         }
@@ -145,11 +145,8 @@ fn admit_texts(machine: &Machine) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// The reason of the rejection when another machine has a session under the worker's name.
-pub const NAME_TAKEN: &str = "NAME_TAKEN";
-
 fn worker_not_found(name: &str) -> Rejection {
-    Rejection::new(Code::NotFound, "WORKER_NOT_FOUND", "name", format!("there is no worker `{name}`"))
+    Rejection::new(Code::NotFound, ErrorReason::WorkerNotFound, "name", format!("there is no worker `{name}`"))
         .hint("list them with `millgrid worker ls`")
 }
 

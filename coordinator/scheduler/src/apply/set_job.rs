@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use proto::internal::SetJob;
+use proto::{ErrorReason, internal::SetJob};
 
 use super::Step;
 use crate::{
@@ -17,7 +17,7 @@ impl State {
     pub(crate) fn admit_set_job(&self, set: &SetJob) -> Result<(), Rejection> {
         if self.has_ended("job_id", set.job_id)? {
             let message = format!("job {} has ended and can't be changed", set.job_id);
-            return Err(Rejection::conflict("JOB_ENDED", message));
+            return Err(Rejection::conflict(ErrorReason::JobEnded, message));
         }
         if self.nodes_of(set.job_id) > 0 && set.max_running.max(set.max_failures) > Some(0) {
             let field = if set.max_running > Some(0) { "max_running" } else { "max_failures" };

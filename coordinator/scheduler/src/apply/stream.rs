@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use proto::internal::{Refusal, StreamJobs, stream_jobs::item::Item};
+use proto::{
+    ErrorReason,
+    internal::{Refusal, StreamJobs, stream_jobs::item::Item},
+};
 
 use super::{Step, cancel::cut};
 use crate::{Feature, Outcome, Rejection, State, limits, owners::ONE_STREAM, requests, streams::Answer};
@@ -21,7 +24,7 @@ impl State {
             self.admit_share(&request.owner, ONE_STREAM)?;
         } else if !known && self.streams.known.len() >= limits::STREAMS {
             let message = format!("there are {} streams of submits that were not closed", limits::STREAMS);
-            return Err(Rejection::exhausted("TOO_MANY_STREAMS", "stream_id", message)
+            return Err(Rejection::exhausted(ErrorReason::TooManyStreams, "stream_id", message)
                 .hint("submit without a stream, or later: one that isn't used is forgotten after a day"));
         }
         Ok(())

@@ -4,6 +4,7 @@ use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use imbl::OrdMap;
 use proto::{
+    ErrorReason,
     internal::{Dependency, JobSubmission, JobSubmissions, PutBlob, SubmitJobs, dependency::On},
     ranges::{self, Effort},
     template,
@@ -53,7 +54,7 @@ impl State {
         }
         if !self.has(Feature::OwnerShares) && self.jobs.here() + count as u64 > limits::JOBS {
             let message = format!("the grid is full: {} jobs of {}", self.jobs.here(), limits::JOBS);
-            return Err(Rejection::exhausted("TOO_MANY_JOBS", "specs", message));
+            return Err(Rejection::exhausted(ErrorReason::TooManyJobs, "specs", message));
         }
         let (mut tasks, mut spec_bytes, mut job_bytes) = (0, 0, 0);
         let (mut output_tasks, mut memory_bytes) = (0, 0);
@@ -83,7 +84,7 @@ impl State {
             let queue = self.queues.get(name).expect("its queue was looked up");
             if queue.draining {
                 let message = format!("queue `{name}` is drained: it takes no new jobs");
-                return Err(Rejection::conflict("QUEUE_DRAINING", message)
+                return Err(Rejection::conflict(ErrorReason::QueueDraining, message)
                     .field("queue")
                     .hint("submit to another queue, or open it with `millgrid queue resume`"));
             }
@@ -99,7 +100,7 @@ impl State {
         if most > 0 && queued + more > most {
             let message = format!("queue `{name}` is full: {queued} of {most} tasks, {more} more asked");
             let hint = format!("retry later or raise its limit with `millgrid queue set {name} --max-queued`");
-            return Err(Rejection::exhausted("QUEUE_FULL", "queue", message).hint(hint));
+            return Err(Rejection::exhausted(ErrorReason::QueueFull, "queue", message).hint(hint));
         }
         let most = queue.quotas.of(owner).limits.max_queued;
         let queued = if most > 0 { queue.load_of(owner).queued } else { 0 };
@@ -107,7 +108,7 @@ impl State {
             let message =
                 format!("`{owner}` has {queued} of {most} tasks waiting in queue `{name}`, {more} more asked");
             let hint = format!("submit them when some have started; see `millgrid queue show {name}`");
-            return Err(Rejection::exhausted("OWNER_QUOTA", "queue", message).hint(hint));
+            return Err(Rejection::exhausted(ErrorReason::OwnerQuota, "queue", message).hint(hint));
         }
         Ok(())
     }
@@ -120,12 +121,14 @@ impl State {
                 "the grid is full: {unended} of {} tasks have not ended, {tasks} more asked",
                 limits::UNENDED_TASKS
             );
-            return Err(Rejection::exhausted("TOO_MANY_TASKS", "array", message).hint("retry when some have ended"));
+            return Err(
+                Rejection::exhausted(ErrorReason::TooManyTasks, "array", message).hint("retry when some have ended")
+            );
         }
         if self.indexes.spec_bytes + spec_bytes > limits::SPECS_BYTES {
             let message =
                 format!("the specs of all jobs take {} bytes, the most there may be", self.indexes.spec_bytes);
-            return Err(Rejection::exhausted("SPECS_FULL", "specs", message));
+            return Err(Rejection::exhausted(ErrorReason::SpecsFull, "specs", message));
         }
         Ok(())
     }
@@ -139,7 +142,7 @@ impl State {
         Rejection::at_most("name", job.name.len(), limits::NAME_BYTES, "the name has {} bytes")?;
         if !self.queues.contains_key(queue_of(job)) {
             let message = format!("there is no queue `{}`", job.queue);
-            return Err(Rejection::new(Code::NotFound, "QUEUE_NOT_FOUND", "queue", message)
+            return Err(Rejection::new(Code::NotFound, ErrorReason::QueueNotFound, "queue", message)
                 .hint("list them with `millgrid queue ls`"));
         }
         admit_labels(&job.labels)?;
@@ -158,7 +161,7 @@ impl State {
             let known = Hash::try_from(&hash[..]).is_ok_and(|hash| self.blobs.stored.contains_key(&hash));
             if !known {
                 let message = "the job refers to a blob that isn't stored, or isn't any more";
-                return Err(Rejection::conflict("BLOB_NOT_FOUND", message)
+                return Err(Rejection::conflict(ErrorReason::BlobNotFound, message)
                     .hint("upload it again: a blob that no job refers to is kept for an hour"));
             }
         }
@@ -215,7 +218,7 @@ impl State {
             let blob = Hash::try_from(&hash[..]).ok().and_then(|hash| self.blobs.stored.get(&hash));
             let Some(blob) = blob else {
                 let message = "a part of the request isn't stored, or isn't any more";
-                return Err(Rejection::conflict("PART_NOT_FOUND", message).hint("submit it again"));
+                return Err(Rejection::conflict(ErrorReason::PartNotFound, message).hint("submit it again"));
             };
             let part = JobSubmissions::decode(blob.data.clone())
                 .map_err(|_| Rejection::invalid("parts", "a part of the request can't be read"))?;
@@ -243,7 +246,9 @@ impl State {
         }
         if self.blobs.bytes + length as u64 > limits::BLOBS_BYTES && !is_stored() {
             let message = format!("all blobs together take {} bytes of {}", self.blobs.bytes, limits::BLOBS_BYTES);
-            return Err(Rejection::exhausted("BLOBS_FULL", "data", message).hint("put the data on S3 instead"));
+            return Err(
+                Rejection::exhausted(ErrorReason::BlobsFull, "data", message).hint("put the data on S3 instead")
+            );
         }
         Ok(())
     }
@@ -260,7 +265,7 @@ fn admit_gone(id: u64, state: JobState, dependency: &Dependency) -> Result<(), R
     }
     let message =
         format!("job {id} {}, and has moved to the history: no task can wait for one of its tasks", state_word(state));
-    Err(Rejection::conflict("JOB_MOVED", message)
+    Err(Rejection::conflict(ErrorReason::JobMoved, message)
         .field("after")
         .hint("wait for its success, failure or end as a whole"))
 }

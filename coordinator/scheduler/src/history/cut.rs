@@ -4,8 +4,11 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use prost::Message;
-use proto::internal::{CutSegment, HistoryHeader, HistoryJobs, HistoryPiece, StateTasks, history_piece::Piece};
 use proto::wire::Wire;
+use proto::{
+    ErrorReason,
+    internal::{CutSegment, HistoryHeader, HistoryJobs, HistoryPiece, StateTasks, history_piece::Piece},
+};
 
 use super::{Cut, Next, Part, Segment};
 use crate::{
@@ -21,7 +24,7 @@ impl State {
         let history = &self.history;
         if history.segments.len() as u64 - u64::from(history.settled) >= u64::from(limits::UNSETTLED_SEGMENTS) {
             let message = format!("{} segments wait for a majority to hold them", limits::UNSETTLED_SEGMENTS);
-            return Err(Rejection::new(Code::ResourceExhausted, "UNSETTLED_SEGMENTS", "", message));
+            return Err(Rejection::new(Code::ResourceExhausted, ErrorReason::UnsettledSegments, "", message));
         }
         Ok(())
     }

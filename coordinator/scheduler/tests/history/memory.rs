@@ -147,7 +147,7 @@ fn submits_are_refused_until_there_is_room_and_another_owner_still_finds_some() 
         grid.apply(batch.clone());
     }
     let refusal = grid.state.admit(&batch).unwrap_err();
-    assert_eq!(refusal.reason, "MEMORY_FULL");
+    assert_eq!(refusal.reason.as_str(), "MEMORY_FULL");
     assert!(refusal.message.contains("above a share of 224 KiB"), "{refusal:?}");
     let request = Some(Request { owner: "bob".to_owned(), ..Request::default() });
     grid.apply(C::SubmitJobs(SubmitJobs { request, jobs: vec![plain(); 50], ..SubmitJobs::default() }));

@@ -481,7 +481,7 @@ impl Pair {
             resources: (cpu > 0).then(|| Resources { cpu_milli: u64::from(cpu) * 1000, ..Resources::default() }),
         }));
         if self.has_moved(id) {
-            assert!(applied.outcomes[0].as_ref().is_err_and(|refused| refused.reason == "JOB_MOVED"));
+            assert!(applied.outcomes[0].as_ref().is_err_and(|refused| refused.reason.as_str() == "JOB_MOVED"));
             return;
         }
         let allowed = self.grid.retry(id, failed_only, first, count, u64::from(cpu));

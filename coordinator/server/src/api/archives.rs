@@ -7,6 +7,7 @@ mod quota;
 use std::time::Duration;
 
 use proto::{
+    ErrorReason,
     internal::{FindArchiveRequest, FindArchiveResponse, PinArchiveRequest, call_request, call_response},
     v1::{UploadArchiveRequest, UploadArchiveResponse, upload_archive_response::Part},
 };
@@ -141,14 +142,14 @@ fn stored() -> UploadArchiveResponse {
 fn upload_not_found() -> Status {
     let message =
         "the upload was aborted: it took more than two days, or a newer upload needed its share of your quota";
-    status::refused(Code::NotFound, "UPLOAD_NOT_FOUND", message, "submit the job again", "")
+    status::refused(Code::NotFound, ErrorReason::UploadNotFound, message, "submit the job again", "")
 }
 
 /// The SDK has retried already, so clients must not. The error itself is only logged: it may name the grid's role.
 fn store_error(trouble: Trouble) -> Status {
     tracing::warn!(%trouble, "can't store an archive");
     let hint = "try again; if it keeps failing, the coordinators' log has the error from S3";
-    status::refused(Code::Internal, "ARCHIVE_STORE", "the coordinator can't store archives on S3", hint, "")
+    status::refused(Code::Internal, ErrorReason::ArchiveStore, "the coordinator can't store archives on S3", hint, "")
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::sync::{
 
 use coordinator_core::{CallId, Input, refusal};
 use proto::{
+    ErrorReason,
     internal::{
         Caller, Refusal, RelayDown, call_request,
         call_response::Response,
@@ -198,14 +199,19 @@ impl CoreHandle {
 
 /// The refusal for a call that finds its queue full.
 pub fn overloaded() -> Refusal {
-    refusal::refusal(refusal::Code::ResourceExhausted, "OVERLOADED", "too many calls are waiting", "retry in a second")
+    refusal::refusal(
+        refusal::Code::ResourceExhausted,
+        ErrorReason::Overloaded,
+        "too many calls are waiting",
+        "retry in a second",
+    )
 }
 
 /// The refusal for a call that only the leader takes.
 pub fn not_leading() -> Refusal {
     refusal::refusal(
         refusal::Code::Unavailable,
-        refusal::NOT_LEADER,
+        ErrorReason::NotLeader,
         "this coordinator is not the leader",
         "call again",
     )
@@ -214,14 +220,19 @@ pub fn not_leading() -> Refusal {
 /// The refusal for a caller whose role doesn't allow the call.
 pub fn wrong_role(name: &str) -> Refusal {
     let message = format!("`{name}` may not make this call");
-    refusal::refusal(refusal::Code::PermissionDenied, "PERMISSION_DENIED", message, "use a certificate of another role")
+    refusal::refusal(
+        refusal::Code::PermissionDenied,
+        ErrorReason::PermissionDenied,
+        message,
+        "use a certificate of another role",
+    )
 }
 
 /// Leadership or the way to it was lost in the middle of a call.
 pub fn leader_changed() -> Refusal {
     refusal::refusal(
         refusal::Code::Unavailable,
-        refusal::LEADER_CHANGED,
+        ErrorReason::LeaderChanged,
         "the leader changed, or could not be reached, before the outcome was known",
         "call again with the same request id",
     )

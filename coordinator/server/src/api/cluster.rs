@@ -7,7 +7,7 @@ use std::{
 
 use futures::future::join_all;
 use proto::{
-    Timestamp,
+    ErrorReason, Timestamp,
     internal::{GetMemberStatusRequest, call_request, relay_service_client::RelayServiceClient},
     v1::{cluster_service_server::ClusterService, *},
 };
@@ -115,7 +115,13 @@ impl ClusterService for Cluster {
         }
         let turn = member.backups().try_lock_owned().map_err(|_| {
             let hint = "see it with `millgrid cluster backup ls` in a moment, or retry then";
-            status::refused(Code::Unavailable, "BACKUP_UNDER_WAY", "this coordinator is making a backup", hint, "")
+            status::refused(
+                Code::Unavailable,
+                ErrorReason::BackupUnderWay,
+                "this coordinator is making a backup",
+                hint,
+                "",
+            )
         })?;
         // The backup continues even if its caller hangs up.
         let making = tokio::spawn(async move {
@@ -243,7 +249,7 @@ impl Cluster {
             // The leader answers only to refuse: when it resigns, the relay breaks.
             tokio::select! {
                 answer = call.next() => if let Some(Err(refused)) = answer
-                    && refused.reason != coordinator_core::refusal::LEADER_CHANGED {
+                    && refused.reason != ErrorReason::LeaderChanged {
                     return Err(status::from_refusal(&refused));
                 },
                 _ = leadership.wait_for(|now| now.leader != Some(old)) => {}
@@ -261,7 +267,7 @@ impl Cluster {
             }
             _ => Err(status::refused(
                 Code::FailedPrecondition,
-                "TRANSFER_FAILED",
+                ErrorReason::TransferFailed,
                 &format!("`{}` is still the leader: no other member caught up in time", running.name_of(old)),
                 "see `millgrid cluster status`, then retry",
                 "",
@@ -283,19 +289,19 @@ fn no_backup(trouble: &NotMade) -> Status {
     let (code, reason, what, hint) = match trouble {
         NotMade::Bucket(Trouble::NoBucket) => (
             Code::FailedPrecondition,
-            "NO_BUCKET",
+            ErrorReason::NoBucket,
             "backups need S3",
             "set it in the configuration of all coordinators, and restart them",
         ),
         NotMade::NoLeader => return status::no_leader(),
         NotMade::Bucket(_) => (
             Code::Unavailable,
-            "BACKUP_FAILED",
+            ErrorReason::BackupFailed,
             "the coordinator can't use its backups on S3",
             "check that the bucket of `grid_prefix` exists, and the coordinators' credentials and network path to S3",
         ),
         NotMade::Disk(_) | NotMade::TooLate => {
-            (Code::Unavailable, "BACKUP_FAILED", "the backup failed", "retry, and see the coordinator's log")
+            (Code::Unavailable, ErrorReason::BackupFailed, "the backup failed", "retry, and see the coordinator's log")
         }
     };
     status::refused(code, reason, &format!("{what}: {trouble}"), hint, "")

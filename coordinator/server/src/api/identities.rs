@@ -4,7 +4,7 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use proto::{
-    Timestamp,
+    ErrorReason, Timestamp,
     codec::WireCodec,
     grant,
     internal::{AdmitRequest, Caller, Grant, admit_request::Proof, call_request, call_response},
@@ -93,7 +93,7 @@ impl Identities {
         let address = address.ok_or_else(|| status::internal("a call from nowhere"))?;
         self.knocks.take(&network(address)).ok_or_else(|| {
             let message = format!("too many calls for certificates are under way from {address}");
-            status::refused(Code::Unavailable, "TOO_MANY_CALLS", &message, "call again in a second", "")
+            status::refused(Code::Unavailable, ErrorReason::TooManyCalls, &message, "call again in a second", "")
         })
     }
 
@@ -193,7 +193,7 @@ impl Identities {
         if shown.grant.is_none() {
             let message = "only a certificate that this call issued can be renewed";
             let hint = "log in with a token, or issue another certificate: `millgrid cluster issue-cert`";
-            return Err(status::refused(Code::FailedPrecondition, "NOT_RENEWABLE", message, hint, "proof"));
+            return Err(status::refused(Code::FailedPrecondition, ErrorReason::NotRenewable, message, hint, "proof"));
         }
         let caller = shown.caller();
         // The grant of an IAM role has no end, and no token by which it could be revoked.
@@ -201,7 +201,7 @@ impl Identities {
         if of_role.is_some_and(|grant| !self.member.has_role_for(grant)) {
             let message = "no `aws_role` gives this certificate's pool and labels any more";
             let hint = "replace the machine, or wait: it authenticates again when its certificate expires";
-            return Err(status::refused(Code::FailedPrecondition, "NOT_RENEWABLE", message, hint, "proof"));
+            return Err(status::refused(Code::FailedPrecondition, ErrorReason::NotRenewable, message, hint, "proof"));
         }
         self.admit(&caller.address, Proof::Renewal(caller.clone()), &[]).await?;
         Ok(caller)
@@ -219,7 +219,7 @@ impl Identities {
             let message = "this token is invalid: it has expired, is used up, or was revoked";
             return Err(status::refused(
                 Code::PermissionDenied,
-                "TOKEN_INVALID",
+                ErrorReason::TokenInvalid,
                 message,
                 "ask an admin for another",
                 "token",
@@ -302,23 +302,29 @@ fn wished(name: &str) -> Result<&str, Status> {
 fn no_issuer() -> Status {
     let hint = "set `issuer_cert` and `issuer_key` in the configuration of all coordinators; `millgrid cluster issue-cert \
                 --role issuer` makes them";
-    status::refused(Code::FailedPrecondition, "NO_ISSUER", "this coordinator issues no certificates", hint, "")
+    status::refused(
+        Code::FailedPrecondition,
+        ErrorReason::NoIssuer,
+        "this coordinator issues no certificates",
+        hint,
+        "",
+    )
 }
 
 fn unreadable_issuer(invalid: &Invalid) -> Status {
     tracing::warn!(%invalid, "no certificate is issued");
     let message = "this coordinator can't read its issuing authority at present";
-    status::refused(Code::Unavailable, "NO_ISSUER", message, "call again, or see its log", "")
+    status::refused(Code::Unavailable, ErrorReason::NoIssuer, message, "call again, or see its log", "")
 }
 
 fn not_proven(Refused { message, hint, passing }: Refused) -> Status {
     let code = if passing { Code::Unavailable } else { Code::PermissionDenied };
-    status::refused(code, "NOT_PROVEN", &message, &hint, "proof")
+    status::refused(code, ErrorReason::NotProven, &message, &hint, "proof")
 }
 
 fn no_such_door() -> Status {
     let message = "nobody comes into this grid by such a proof";
-    status::refused(Code::FailedPrecondition, "NO_SUCH_PROOF", message, "log in with a token", "proof")
+    status::refused(Code::FailedPrecondition, ErrorReason::NoSuchProof, message, "log in with a token", "proof")
 }
 
 fn not_signed(why: &NotIssued) -> Status {
@@ -327,5 +333,5 @@ fn not_signed(why: &NotIssued) -> Status {
         NotIssued::Over(_) => (Code::FailedPrecondition, ""),
         NotIssued::Certificate(_) => (Code::Internal, "report it with the coordinator's log"),
     };
-    status::refused(code, "NOT_ISSUED", &why.to_string(), hint, "public_key")
+    status::refused(code, ErrorReason::NotIssued, &why.to_string(), hint, "public_key")
 }

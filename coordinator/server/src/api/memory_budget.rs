@@ -14,6 +14,7 @@ use std::{
 use bytes::{Buf, Bytes};
 use coordinator_core::share;
 use hyper::body::{Body, Frame, SizeHint};
+use proto::ErrorReason;
 use tonic::{Code, Status, body};
 
 use crate::api::status;
@@ -130,7 +131,7 @@ impl Drop for Held {
 fn full() -> Status {
     status::refused(
         Code::ResourceExhausted,
-        coordinator_core::refusal::OWNER_SHARE,
+        ErrorReason::OwnerShare,
         "too many bytes of this caller's requests and answers are under way",
         "read what was answered, and send less at once",
         "",

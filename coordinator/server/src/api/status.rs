@@ -2,8 +2,7 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use coordinator_core::refusal::TOO_OFTEN;
-use proto::internal::Refusal;
+use proto::{ErrorReason, internal::Refusal};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
@@ -12,15 +11,6 @@ pub const MESSAGE_BYTES: usize = 4 << 20;
 
 /// The domain of every reason.
 pub const DOMAIN: &str = "millgrid";
-
-/// No coordinator leads, or none that this one can reach.
-pub const NO_LEADER: &str = "NO_LEADER";
-
-/// The disk that asks was removed from the grid.
-pub const REMOVED: &str = "REMOVED";
-
-/// This member has not been told who the members are.
-pub const NOT_BOOTSTRAPPED: &str = "NOT_BOOTSTRAPPED";
 
 /// The retry delay that is sent with a `TOO_OFTEN` refusal.
 const SOON: Duration = Duration::from_millis(500);
@@ -34,11 +24,16 @@ pub fn from_refusal(refusal: &Refusal) -> Status {
     } else {
         format!("{}: {}", refusal.field, refusal.message)
     };
-    refused(Code::from_i32(refusal.code), &refusal.reason, &message, &refusal.hint, &refusal.field)
+    with_details(Code::from_i32(refusal.code), &refusal.reason, &message, &refusal.hint, &refusal.field)
 }
 
 /// A status with the same details.
-pub fn refused(code: Code, reason: &str, message: &str, hint: &str, field: &str) -> Status {
+pub fn refused(code: Code, reason: ErrorReason, message: &str, hint: &str, field: &str) -> Status {
+    with_details(code, reason.as_str(), message, hint, field)
+}
+
+/// Takes the reason as a string, because a newer leader may send one that this release doesn't know.
+fn with_details(code: Code, reason: &str, message: &str, hint: &str, field: &str) -> Status {
     let mut metadata = HashMap::new();
     for (key, value) in [("hint", hint), ("field", field)] {
         if !value.is_empty() {
@@ -46,7 +41,7 @@ pub fn refused(code: Code, reason: &str, message: &str, hint: &str, field: &str)
         }
     }
     let mut details = ErrorDetails::with_error_info(reason, DOMAIN, metadata);
-    if reason == TOO_OFTEN {
+    if reason == ErrorReason::TooOften.as_str() {
         details.set_retry_info(Some(SOON));
     }
     Status::with_error_details(code, message, details)
@@ -62,31 +57,31 @@ pub fn too_large() -> Status {
     let (any, submit) = (MESSAGE_BYTES >> 20, coordinator_core::limits::SUBMIT_BYTES >> 20);
     let message =
         format!("the request is too large: the limit is {any} MiB, or {submit} MiB for the jobs of one submit");
-    refused(Code::InvalidArgument, "MESSAGE_TOO_LARGE", &message, "send less in one call", "")
+    refused(Code::InvalidArgument, ErrorReason::MessageTooLarge, &message, "send less in one call", "")
 }
 
 /// A field of the request can't be used.
 pub fn invalid(field: &str, message: &str, hint: &str) -> Status {
-    refused(Code::InvalidArgument, "INVALID_ARGUMENT", message, hint, field)
+    refused(Code::InvalidArgument, ErrorReason::InvalidArgument, message, hint, field)
 }
 
 /// A coordinator's request is meant for another cluster or member, or is made in another's name.
 pub fn wrong_peer(message: &str) -> Status {
-    refused(Code::PermissionDenied, "WRONG_PEER", message, "", "")
+    refused(Code::PermissionDenied, ErrorReason::WrongPeer, message, "", "")
 }
 
 /// The status for a call that finds no leader.
 pub fn no_leader() -> Status {
     let hint = "retry, and start the coordinators that are down; if most disks are lost for good, run \
                 `millgrid-coordinator recover` on a coordinator that still has its disk";
-    refused(Code::Unavailable, NO_LEADER, "no coordinator leads that this one can reach", hint, "")
+    refused(Code::Unavailable, ErrorReason::NoLeader, "no coordinator leads that this one can reach", hint, "")
 }
 
 /// This coordinator is not a member of any cluster yet.
 pub fn not_bootstrapped() -> Status {
     refused(
         Code::Unavailable,
-        NOT_BOOTSTRAPPED,
+        ErrorReason::NotBootstrapped,
         "this coordinator is not bootstrapped",
         "for a new grid, run `millgrid cluster bootstrap` with the endpoints of all coordinators; if the grid ran before, \
          run `millgrid doctor`",
@@ -96,5 +91,5 @@ pub fn not_bootstrapped() -> Status {
 
 /// An internal error of the coordinator.
 pub fn internal(message: &str) -> Status {
-    refused(Code::Internal, "INTERNAL", message, "report it with the coordinator's log", "")
+    refused(Code::Internal, ErrorReason::Internal, message, "report it with the coordinator's log", "")
 }

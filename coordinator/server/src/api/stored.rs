@@ -13,6 +13,7 @@ use log_format::{
     stream_key, times, times_key,
 };
 use proto::{
+    ErrorReason,
     internal::StoredLog,
     v1::{LogStream, ReadLogsResponse},
 };
@@ -131,7 +132,7 @@ impl Stored {
                         ),
                     };
                     warn!(%missing, below = self.bucket.url(""), "can't read a stored log");
-                    let reason = if code == Code::DataLoss { "LOG_ALTERED" } else { "LOG_STORE" };
+                    let reason = if code == Code::DataLoss { ErrorReason::LogAltered } else { ErrorReason::LogStore };
                     let refused = status::refused(code, reason, &missing.to_string(), hint, "");
                     sender.send(Err(refused)).await.map_err(|_| Missing::Gone)?;
                     return Ok(());

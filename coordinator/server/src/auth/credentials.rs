@@ -10,6 +10,7 @@ use std::{
 
 use millgrid_aws::{Access, CallError, Role};
 use proto::{
+    ErrorReason,
     folders::Use,
     v1::{Folders, folders::Credentials},
 };
@@ -63,7 +64,7 @@ impl Broker {
             let message =
                 format!("the prefixes make a policy of {} bytes, but AWS allows {POLICY_BYTES}", policy.len());
             let hint = "list fewer prefixes in `data_read` and `data_write`";
-            return Err(status::refused(Code::FailedPrecondition, "NO_CREDENTIALS", &message, hint, ""));
+            return Err(status::refused(Code::FailedPrecondition, ErrorReason::NoCredentials, &message, hint, ""));
         }
         let mut session = self.session(&owner, &policy).lock_owned().await;
         if let Some((_, answer)) = session.as_ref().filter(|(until, _)| Instant::now() < *until) {
@@ -110,7 +111,7 @@ fn not_assumed(error: &CallError) -> Status {
 fn no_credentials(code: Code, why: &str) -> Status {
     let message = format!("AWS STS gives no credentials for `data_role`: {why}");
     tracing::warn!(target: "coordinator::credentials", "{message}");
-    status::refused(code, "NO_CREDENTIALS", &message, "the coordinators need sts:AssumeRole for it", "")
+    status::refused(code, ErrorReason::NoCredentials, &message, "the coordinators need sts:AssumeRole for it", "")
 }
 
 /// The owner as CloudTrail shows it.

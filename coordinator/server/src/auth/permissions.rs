@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use coordinator_core::roles_of;
 use proto::{
-    inside,
+    ErrorReason, inside,
     v1::{AttemptKey, Role},
 };
 use tonic::{Code, body::Body, codegen::http};
@@ -124,7 +124,7 @@ fn authorize(request: &http::Request<Body>) -> Result<(Arc<Identity>, Option<Att
     let unauthenticated = |why: &str| {
         status::refused(
             Code::Unauthenticated,
-            "UNAUTHENTICATED",
+            ErrorReason::Unauthenticated,
             why,
             "get a certificate with `millgrid login`, or from the grid's admin",
             "",
@@ -149,12 +149,12 @@ fn authorize(request: &http::Request<Body>) -> Result<(Arc<Identity>, Option<Att
     if named.is_some() {
         let message = format!("a task may not call {path} through its worker");
         let hint = "call it from outside, with a certificate of your own";
-        return Err(status::refused(Code::PermissionDenied, "PERMISSION_DENIED", &message, hint, ""));
+        return Err(status::refused(Code::PermissionDenied, ErrorReason::PermissionDenied, &message, hint, ""));
     }
     let role = identity.role.as_str_name().trim_start_matches("ROLE_").to_lowercase();
     Err(status::refused(
         Code::PermissionDenied,
-        "PERMISSION_DENIED",
+        ErrorReason::PermissionDenied,
         &format!("`{}` of role {role} may not call {path}", identity.name),
         "use a certificate of another role, made by `millgrid cluster issue-cert`",
         "",

@@ -19,7 +19,10 @@ use std::{
 };
 
 use futures::future::join_all;
-use proto::internal::{ProbeRequest, peer_service_client::PeerServiceClient};
+use proto::{
+    ErrorReason,
+    internal::{ProbeRequest, peer_service_client::PeerServiceClient},
+};
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 
@@ -133,7 +136,7 @@ async fn probe(running: &Running, peer: u64) -> Option<u64> {
         }
         // A release without probes refuses the method, as it does any unknown one.
         Err(refused) if refused.code() == Code::PermissionDenied => {
-            (status::reason(&refused).as_deref() == Some("PERMISSION_DENIED")).then_some(peer)
+            (status::reason(&refused).is_some_and(|reason| reason == ErrorReason::PermissionDenied)).then_some(peer)
         }
         Err(_) => None,
     }

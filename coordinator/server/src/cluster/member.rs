@@ -11,7 +11,7 @@ use std::{
     time::SystemTime,
 };
 
-use proto::{internal::Grant, v1};
+use proto::{ErrorReason, internal::Grant, v1};
 use replication::DataDirectory;
 use scheduler::Revocations;
 use tokio::{
@@ -136,7 +136,7 @@ impl Member {
             ),
             (None, None) => return status::not_bootstrapped(),
         };
-        status::refused(Code::Unavailable, status::NOT_BOOTSTRAPPED, &message, hint, "")
+        status::refused(Code::Unavailable, ErrorReason::NotBootstrapped, &message, hint, "")
     }
 
     /// The id of this disk.
@@ -210,7 +210,7 @@ impl Member {
             if request.members.len() == 1 && !request.single {
                 return Err(status::refused(
                     Code::FailedPrecondition,
-                    "SINGLE_MEMBER",
+                    ErrorReason::SingleMember,
                     "a grid of one coordinator needs `--single`",
                     "list the endpoints of all coordinators, or pass `--single`",
                     "members",
@@ -275,7 +275,7 @@ impl Member {
         match failure {
             Failure::BootstrapDiffers { .. } => status::refused(
                 Code::FailedPrecondition,
-                "ALREADY_BOOTSTRAPPED",
+                ErrorReason::AlreadyBootstrapped,
                 &failure.to_string(),
                 "ask it with `millgrid cluster status`; another grid needs other data directories",
                 "",

@@ -12,8 +12,11 @@ use std::{
 };
 
 use coordinator_core::refusal;
-use proto::internal::{Caller, Culprit, Refusal, TaskCall, call_request};
 use proto::v1::Role;
+use proto::{
+    ErrorReason,
+    internal::{Caller, Culprit, Refusal, TaskCall, call_request},
+};
 use tokio::sync::watch;
 
 /// The time for which a request is refused after it stalled a core.
@@ -172,7 +175,7 @@ impl Culprits {
 pub fn refusal() -> Refusal {
     refusal::refusal(
         refusal::Code::FailedPrecondition,
-        "HELD_UP",
+        ErrorReason::HeldUp,
         "this request kept a coordinator busy for seconds, and is refused for ten minutes",
         "ask for less at once; the coordinator's log says more",
     )

@@ -13,7 +13,10 @@ use std::{convert::Infallible, future::poll_fn, pin::pin, sync::Arc, time::Durat
 
 use hyper::{body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use proto::inside::{ATTEMPT_HEADER, TOKEN_HEADER, attempt_text};
+use proto::{
+    ErrorReason,
+    inside::{ATTEMPT_HEADER, TOKEN_HEADER, attempt_text},
+};
 use tokio::{
     net::{UnixListener, UnixStream},
     runtime::Handle,
@@ -154,7 +157,7 @@ impl Inside {
             let message = format!("this task has reached its limit of {CALLS} open calls");
             refused(
                 Code::ResourceExhausted,
-                "TOO_MANY_CALLS",
+                ErrorReason::TooManyCalls,
                 &message,
                 "close some watches or log streams, or share them",
             )
@@ -166,7 +169,7 @@ impl Inside {
         let unreachable = |why: &dyn std::fmt::Display| {
             self.grid.discard();
             let message = format!("this worker can't reach a coordinator: {why}");
-            refused(Code::Unavailable, "NO_COORDINATOR", &message, "call again")
+            refused(Code::Unavailable, ErrorReason::NoCoordinator, &message, "call again")
         };
         let mut channel = match timeout(CONNECT_TIMEOUT, self.grid.channel()).await {
             Ok(connected) => connected.map_err(|failure| unreachable(&failure))?,
@@ -191,21 +194,21 @@ impl Inside {
 fn stranger() -> Status {
     let message = "this call has no valid task token for this worker";
     let hint = "a task's token is in MILLGRID_TASK_TOKEN; other callers need a certificate";
-    refused(Code::Unauthenticated, "UNKNOWN_TASK", message, hint)
+    refused(Code::Unauthenticated, ErrorReason::UnknownTask, message, hint)
 }
 
 fn task_is_over() -> Status {
     let message = "the task that makes this call has ended";
     refused(
         Code::PermissionDenied,
-        "TASK_IS_OVER",
+        ErrorReason::TaskIsOver,
         message,
         "a process that outlives its task needs its own certificate",
     )
 }
 
 /// Builds an error status in the format that coordinators use.
-fn refused(code: Code, reason: &str, message: &str, hint: &str) -> Status {
+fn refused(code: Code, reason: ErrorReason, message: &str, hint: &str) -> Status {
     let metadata = [("hint".to_owned(), hint.to_owned())];
-    Status::with_error_details(code, message, ErrorDetails::with_error_info(reason, "millgrid", metadata))
+    Status::with_error_details(code, message, ErrorDetails::with_error_info(reason.as_str(), "millgrid", metadata))
 }

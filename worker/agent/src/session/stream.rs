@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use proto::v1::{
-    WorkerMessage, coordinator_message::Message, worker_session_service_client::WorkerSessionServiceClient,
+use proto::{
+    ErrorReason,
+    v1::{WorkerMessage, coordinator_message::Message, worker_session_service_client::WorkerSessionServiceClient},
 };
 use tokio::{sync::mpsc, task::AbortHandle};
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -14,9 +15,6 @@ use crate::{
     core_loop::Event,
     session::connection::{Coordinators, Failure},
 };
-
-/// The reason, in `ErrorInfo`, of a coordinator whose leader went away.
-const LEADER_CHANGED: &str = "LEADER_CHANGED";
 
 /// The response header with the leader's address, if that is another coordinator and has room for this worker.
 const LEADER: &str = "millgrid-leader";
@@ -92,7 +90,7 @@ enum End {
 
 /// Whether the coordinator is well, and only lost the leader behind it.
 fn leader_changed(status: &tonic::Status) -> bool {
-    status.get_error_details().error_info().is_some_and(|info| info.reason == LEADER_CHANGED)
+    status.get_error_details().error_info().is_some_and(|info| info.reason == ErrorReason::LeaderChanged)
 }
 
 async fn carry(

@@ -5,10 +5,11 @@
 //! session is renewed.
 
 use proto::{
+    ErrorReason,
     internal::{self, OpenSession, command},
     v1::{Machine, SessionEnded, coordinator_message::Message},
 };
-use scheduler::{NAME_TAKEN, Rejection};
+use scheduler::Rejection;
 
 use super::notes::Notes;
 use crate::{core::context::Context, limits, messages::CallId};
@@ -28,7 +29,7 @@ pub(super) fn name_is_taken(context: &Context, open: &OpenSession, known: Option
     let rebooted = holder?.boot != machine.boot;
     let command = internal::Command { command: Some(command::Command::OpenSession(open.clone())) };
     let reason = match context.state().check_command(&command) {
-        Err(rejection) if rejection.reason == NAME_TAKEN => sentence(&rejection),
+        Err(rejection) if rejection.reason == ErrorReason::NameTaken => sentence(&rejection),
         Ok(()) if rebooted && silent_ms.is_some_and(|silent_ms| is_renewed(context, silent_ms)) => format!(
             "worker `{}` renews its session, so the machine that has it did not reboot, and this state directory is \
              a copy; this one joins when that session is over",

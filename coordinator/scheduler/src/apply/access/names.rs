@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use proto::internal::CreateToken;
+use proto::{ErrorReason, internal::CreateToken};
 
 use crate::{
     Code, Rejection, State,
@@ -17,7 +17,7 @@ impl State {
         let (name, id) = (create.name.as_str(), token_id(&create.secret_hash));
         if self.access.tokens.values().any(|token| token.name == id) {
             let message = format!("the id `{id}` is already the name of an identity");
-            return Err(Rejection::new(Code::AlreadyExists, "TOKEN_EXISTS", "secret_hash", message)
+            return Err(Rejection::new(Code::AlreadyExists, ErrorReason::TokenExists, "secret_hash", message)
                 .hint("generate another secret"));
         }
         if name.is_empty() {
@@ -38,7 +38,7 @@ impl State {
             )));
         }
         if self.is_name_revoked(name) {
-            return Err(Rejection::conflict("IDENTITY_REVOKED", format!("`{TOKEN}{name}` is revoked"))
+            return Err(Rejection::conflict(ErrorReason::IdentityRevoked, format!("`{TOKEN}{name}` is revoked"))
                 .hint(format!("revoke its leaked tokens, then run `millgrid cluster revoke {TOKEN}{name} --lift`")));
         }
         if name.len() == id.len() && name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
@@ -78,6 +78,6 @@ impl State {
         }
         let message = format!("`{id}` looks like a token's id, but `{identity}` has no token, job or role");
         let hint = format!("check the id; to adopt it anyway, first run `millgrid role grant {identity} ROLE`");
-        Err(Rejection::new(Code::NotFound, "TOKEN_NOT_FOUND", "name", message).hint(hint))
+        Err(Rejection::new(Code::NotFound, ErrorReason::TokenNotFound, "name", message).hint(hint))
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use proto::{
+    ErrorReason,
     internal::{JobSubmission, OrdinalRange},
     v1::{DependencyCondition, IndexRange},
 };
@@ -72,7 +73,7 @@ impl State {
         }
         let message = format!("the job needs {nodes} nodes in one pool, but the largest, `{name}`, may have {most}");
         let hint = format!("ask for fewer nodes, or raise the maximum with `millgrid pool set {name} --max {nodes}`");
-        Err(Rejection::conflict("INFEASIBLE", message).field("nodes").hint(hint))
+        Err(Rejection::conflict(ErrorReason::Infeasible, message).field("nodes").hint(hint))
     }
 
     fn admit_by_limits(&self, owner: &str, name: &str, job: &JobSubmission, shape: &Shape) -> Result<(), Rejection> {
@@ -93,7 +94,7 @@ impl State {
         };
         let message = format!("the job needs {} nodes at once, but at most {most} fit into {bound}", job.nodes);
         let hint = format!("ask for fewer or smaller nodes, or raise the limit with `millgrid {command}`");
-        Err(Rejection::conflict("INFEASIBLE", message).field("nodes").hint(hint))
+        Err(Rejection::conflict(ErrorReason::Infeasible, message).field("nodes").hint(hint))
     }
 }
 

@@ -1,6 +1,7 @@
 //! The firing of a slot. One command records the slot and submits its jobs, so no failover can do one without the other.
 
 use proto::{
+    ErrorReason,
     internal::{CancelTasks, FireSchedule, Refusal, Slot, state_schedules::Run},
     v1::{RunTrigger, SlotReason},
 };
@@ -19,8 +20,11 @@ impl State {
         let name = &schedule.name;
         let slot = fire.slot.as_ref().ok_or_else(|| Rejection::invalid("slot", "the slot is missing"))?;
         if schedule.version != fire.version {
-            return Err(Rejection::conflict("SCHEDULE_CHANGED", format!("schedule `{name}` has just been changed"))
-                .hint("try again"));
+            return Err(Rejection::conflict(
+                ErrorReason::ScheduleChanged,
+                format!("schedule `{name}` has just been changed"),
+            )
+            .hint("try again"));
         }
         let is_next = match (fire.waited, fire.trigger()) {
             (true, trigger) => self.startable_slot(schedule) == Some((slot, trigger)),
@@ -29,8 +33,11 @@ impl State {
                 // The caller is told why there is no run, so nothing needs to be recorded.
                 self.admit_credentials(fire.caller.as_ref())?;
                 if let Admission::Skip(why) = self.admission(schedule) {
-                    return Err(Rejection::conflict("OVERLAP", format!("schedule `{name}` can't start a run: {why}"))
-                        .hint("wait for that run or cancel it, or set the schedule with another `--overlap`"));
+                    return Err(Rejection::conflict(
+                        ErrorReason::Overlap,
+                        format!("schedule `{name}` can't start a run: {why}"),
+                    )
+                    .hint("wait for that run or cancel it, or set the schedule with another `--overlap`"));
                 }
                 return self.admit_jobs(&schedule.owner, &fire.jobs);
             }
@@ -39,7 +46,7 @@ impl State {
         if is_next {
             return self.passing_refusal(schedule, fire).map_or(Ok(()), Err);
         }
-        Err(Rejection::conflict("STALE_SLOT", format!("slot {} of schedule `{name}` is not due", slot.text)))
+        Err(Rejection::conflict(ErrorReason::StaleSlot, format!("slot {} of schedule `{name}` is not due", slot.text)))
     }
 }
 
@@ -66,7 +73,7 @@ impl Step<'_> {
                 (outcome.run, outcome.skipped) = (self.skip_run(id, gap, SlotReason::Missed, detail), 1);
             }
             if fire.missed_ms == Some(slot.time_ms) {
-                return Outcome::Schedule(ScheduleOutcome { refused: "MISSED".to_owned(), ..outcome });
+                return Outcome::Schedule(ScheduleOutcome { refused: ErrorReason::Missed.to_string(), ..outcome });
             }
         }
         let run = Run { number, slot: Some(slot), trigger: fire.trigger, ..Run::default() };
@@ -83,7 +90,7 @@ impl Step<'_> {
         let refusal = fire.refusal.clone().or_else(|| self.state.admit_run(schedule, fire).err().map(Refusal::from));
         let (reason, code, detail) = match (refusal, admission) {
             (Some(refusal), _) => (SlotReason::Refused, refusal.reason, refusal.message),
-            (None, Admission::Skip(why)) => (SlotReason::Overlap, "OVERLAP".to_owned(), why),
+            (None, Admission::Skip(why)) => (SlotReason::Overlap, ErrorReason::Overlap.to_string(), why),
             (None, Admission::Start) => {
                 (outcome.run, outcome.first_job) = self.start_run(id, run, fire);
                 return;

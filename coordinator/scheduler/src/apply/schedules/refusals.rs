@@ -1,14 +1,17 @@
 //! Refusals of a run's jobs. A *passing* refusal, such as that of a full or drained queue, decides nothing: the slot
 //! stays due, and the run before it goes on.
 
-use proto::internal::{FireSchedule, state_schedules::Schedule};
+use proto::{
+    ErrorReason,
+    internal::{FireSchedule, state_schedules::Schedule},
+};
 
 use crate::{Code, Feature, Rejection, State, apply::Step, schedules::Admission};
 
 impl Rejection {
     /// Whether a submit that was refused for this reason may be accepted later as it is.
     pub fn is_passing(&self) -> bool {
-        self.code == Code::ResourceExhausted || self.reason == "QUEUE_DRAINING"
+        self.code == Code::ResourceExhausted || self.reason == ErrorReason::QueueDraining
     }
 }
 

@@ -1,6 +1,6 @@
 //! The quota of an owner's archives, counted from S3's own listings. An unfinished upload counts with its full size.
 
-use proto::{archives::size_in, limits::ARCHIVES_OF_AN_OWNER};
+use proto::{ErrorReason, archives::size_in, limits::ARCHIVES_OF_AN_OWNER};
 use tonic::{Code, Status};
 
 use super::store_error;
@@ -41,7 +41,7 @@ pub(super) async fn check(bucket: &Bucket, key: &str, quota_gib: u64) -> Result<
         );
         let hint = "remove finished jobs with `millgrid job rm`, which frees their archives within two hours, or ask an \
                     admin to raise `archive_quota_gib`";
-        status::refused(Code::FailedPrecondition, "ARCHIVE_QUOTA", &message, hint, "")
+        status::refused(Code::FailedPrecondition, ErrorReason::ArchiveQuota, &message, hint, "")
     })
 }
 

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 use proto::{
+    ErrorReason,
     codec::undecodable,
     internal::{call_request::Request, call_response::Response},
     limits::JOBS_IN_A_SUBMIT,
@@ -67,7 +68,7 @@ pub(super) async fn check_relay(front: &Front, extensions: &Extensions, request:
             let message = format!("a submit can have at most {most} MiB until all coordinators are upgraded");
             Err(status::refused(
                 Code::InvalidArgument,
-                "MESSAGE_TOO_LARGE",
+                ErrorReason::MessageTooLarge,
                 &message,
                 "split it into several submits",
                 "",

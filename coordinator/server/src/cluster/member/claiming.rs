@@ -7,7 +7,10 @@ use std::{
 };
 
 use futures::future::join_all;
-use proto::v1::{self, BootstrapRequest};
+use proto::{
+    ErrorReason,
+    v1::{self, BootstrapRequest},
+};
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 use tracing::{debug, error, info, warn};
@@ -151,7 +154,7 @@ impl Member {
                 let (place, cluster) = (self.bucket.url(""), &present.cluster_id);
                 let refused = |why: &str, hint| {
                     let message = format!("{place} belongs to cluster {cluster}, {why}");
-                    Err(status::refused(Code::FailedPrecondition, "PREFIX_IN_USE", &message, hint, ""))
+                    Err(status::refused(Code::FailedPrecondition, ErrorReason::PrefixInUse, &message, hint, ""))
                 };
                 if let Some(member) = self.living_member(&present).await {
                     let hint = "give the new grid another `grid_prefix`, or stop the old one first";

@@ -10,6 +10,7 @@ use std::{
 };
 
 use proto::{
+    ErrorReason,
     internal::{FetchSnapshotRequest, JoinRequest, JoinResponse, peer_service_client::PeerServiceClient},
     v1::{self, cluster_service_client::ClusterServiceClient},
 };
@@ -56,7 +57,7 @@ impl Member {
             }
             match self.ask(&mut leader).await {
                 Ok(()) => said.clear(),
-                Err(status) if status::reason(&status).as_deref() == Some(status::REMOVED) => {
+                Err(status) if status::reason(&status).is_some_and(|reason| reason == ErrorReason::Removed) => {
                     error!(%status, "this disk was removed from the grid");
                     return self.ending.end(Exit::Removed);
                 }

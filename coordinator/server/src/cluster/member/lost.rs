@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use proto::internal::PeerBatch;
+use proto::{ErrorReason, internal::PeerBatch};
 use tonic::{Code, Status};
 use tracing::warn;
 
@@ -73,7 +73,7 @@ impl Cluster {
     pub fn refusal(&self) -> Status {
         let hint = "it rejoins by itself once there is a leader; see `millgrid cluster status`. For \
                     a new grid, stop the coordinators of the old one";
-        status::refused(Code::FailedPrecondition, "DISK_LOST", &self.problem(), hint, "")
+        status::refused(Code::FailedPrecondition, ErrorReason::DiskLost, &self.problem(), hint, "")
     }
 }
 

@@ -10,7 +10,7 @@ use std::{
 
 use coordinator_core::{Metrics, refusal};
 use proto::{
-    Timestamp,
+    ErrorReason, Timestamp,
     internal::Refusal,
     v1::{self, MemberStatus},
 };
@@ -175,7 +175,7 @@ impl Running {
             field: "member".to_owned(),
             ..refusal::refusal(
                 refusal::Code::NotFound,
-                "NOT_FOUND",
+                ErrorReason::NotFound,
                 format!("no member is named `{name}`"),
                 "see `millgrid cluster status`",
             )
@@ -194,7 +194,7 @@ impl Running {
         if self.roster().configuration().removed.contains(&id) {
             let message = format!("the disk with id {id} was removed from the grid");
             let hint = format!("start `{}` with an empty data directory", identity.name);
-            return Err(status::refused(Code::FailedPrecondition, status::REMOVED, &message, &hint, ""));
+            return Err(status::refused(Code::FailedPrecondition, ErrorReason::Removed, &message, &hint, ""));
         }
         let known = self.members().into_iter().find(|member| member.id == id);
         match known {
@@ -220,7 +220,13 @@ impl Running {
             if self.roster().configuration().voters.len() == 1 {
                 let message = format!("`{name}` is the only coordinator with a vote");
                 let hint = "add two others first, with `millgrid cluster add`";
-                return Err(status::refused(Code::FailedPrecondition, "NO_MAJORITY", &message, hint, "member"));
+                return Err(status::refused(
+                    Code::FailedPrecondition,
+                    ErrorReason::NoMajority,
+                    &message,
+                    hint,
+                    "member",
+                ));
             }
             // A leader can't take itself out: the caller's next try reaches its successor.
             self.begin_transfer("").map_err(|refused| status::from_refusal(&refused))?;
@@ -316,7 +322,7 @@ impl Running {
                 if member.is_empty() { "no other member".to_owned() } else { format!("`{member}` is unreachable or") };
             return Err(refusal::refusal(
                 refusal::Code::FailedPrecondition,
-                "NOT_CAUGHT_UP",
+                ErrorReason::NotCaughtUp,
                 format!("{who} has not caught up with the leader"),
                 "see `millgrid cluster status`, then retry",
             ));
@@ -328,5 +334,5 @@ impl Running {
 
 fn not_a_member() -> tonic::Status {
     let message = "the certificate is of none of the other members";
-    status::refused(Code::PermissionDenied, "NOT_A_MEMBER", message, "see `millgrid cluster status`", "")
+    status::refused(Code::PermissionDenied, ErrorReason::NotAMember, message, "see `millgrid cluster status`", "")
 }

@@ -2,9 +2,12 @@
 
 use std::{pin::Pin, sync::Arc, sync::PoisonError};
 
-use coordinator_core::{Input as CoreInput, refusal};
+use coordinator_core::Input as CoreInput;
 use futures::{Stream, StreamExt};
-use proto::internal::{FetchSnapshotRequest, JoinRequest, JoinResponse, PeerMessage, SnapshotChunk};
+use proto::{
+    ErrorReason,
+    internal::{FetchSnapshotRequest, JoinRequest, JoinResponse, PeerMessage, SnapshotChunk},
+};
 use replication::{JoinState, SnapshotMetadata, Unchanged};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -53,7 +56,7 @@ fn check_releases(running: &Running, name: &str) -> Result<(), Status> {
     match others.into_iter().find(|member| active(member.id) && !running.roster().knows_changes(member.id)) {
         Some(old) => {
             let message = format!("`{}` runs a release without membership changes", old.name);
-            Err(status::refused(Code::FailedPrecondition, "OLD_RELEASE", &message, "upgrade it first", ""))
+            Err(status::refused(Code::FailedPrecondition, ErrorReason::OldRelease, &message, "upgrade it first", ""))
         }
         None => Ok(()),
     }
@@ -62,24 +65,26 @@ fn check_releases(running: &Running, name: &str) -> Result<(), Status> {
 /// The status for a refused change of members.
 pub fn refused(unchanged: &Unchanged) -> Status {
     let (code, reason, hint) = match unchanged {
-        Unchanged::NotLeading => (Code::Unavailable, refusal::NOT_LEADER, "call again"),
-        Unchanged::Busy => (Code::Unavailable, "CHANGING", "call again"),
+        Unchanged::NotLeading => (Code::Unavailable, ErrorReason::NotLeader, "call again"),
+        Unchanged::Busy => (Code::Unavailable, ErrorReason::Changing, "call again"),
         Unchanged::Removed { .. } => {
-            (Code::FailedPrecondition, status::REMOVED, "start it with an empty data directory")
+            (Code::FailedPrecondition, ErrorReason::Removed, "start it with an empty data directory")
         }
         Unchanged::NameInUse { .. } => (
             Code::FailedPrecondition,
-            "NAME_IN_USE",
+            ErrorReason::NameInUse,
             "give this one another name; or stop the other, and this one takes its place by itself",
         ),
         Unchanged::Unknown { .. } => (
             Code::NotFound,
-            "NOT_FOUND",
+            ErrorReason::NotFound,
             "see `millgrid cluster status`; add a new one with `millgrid cluster add NAME`",
         ),
-        Unchanged::NoMajority { .. } => {
-            (Code::FailedPrecondition, "NO_MAJORITY", "bring the others back first; see `millgrid cluster status`")
-        }
+        Unchanged::NoMajority { .. } => (
+            Code::FailedPrecondition,
+            ErrorReason::NoMajority,
+            "bring the others back first; see `millgrid cluster status`",
+        ),
     };
     status::refused(code, reason, &unchanged.to_string(), hint, "")
 }

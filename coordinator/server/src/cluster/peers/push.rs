@@ -8,7 +8,10 @@ use std::{
     time::Duration,
 };
 
-use proto::internal::{PeerBatch, PeerMessage, peer_service_client::PeerServiceClient};
+use proto::{
+    ErrorReason,
+    internal::{PeerBatch, PeerMessage, peer_service_client::PeerServiceClient},
+};
 use replication::Input;
 use tokio::{sync::mpsc, time::sleep};
 use tokio_stream::wrappers::ReceiverStream;
@@ -54,7 +57,7 @@ impl Stream {
             epoch = clock::wall_ns().max(epoch + 1);
             let broken = self.feed(client, epoch, first).await;
             let Some(status) = broken else { return };
-            if status::reason(&status).as_deref() == Some(status::REMOVED) {
+            if status::reason(&status).is_some_and(|reason| reason == ErrorReason::Removed) {
                 error!(peer = self.peer, "this disk was removed from the grid");
                 self.ending.end(Exit::Removed);
                 return;

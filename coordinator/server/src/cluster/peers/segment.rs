@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use proto::internal::{FetchSegmentRequest, FetchSegmentResponse};
+use proto::{
+    ErrorReason,
+    internal::{FetchSegmentRequest, FetchSegmentResponse},
+};
 use tokio::task::spawn_blocking;
 use tonic::{Code, Status};
 use tracing::warn;
@@ -24,7 +27,7 @@ pub(super) async fn read(running: &Running, request: FetchSegmentRequest) -> Res
             }
             Err(status::refused(
                 Code::NotFound,
-                "NOT_FOUND",
+                ErrorReason::NotFound,
                 "the segment isn't on this disk",
                 "ask another member",
                 "",

@@ -6,10 +6,13 @@ use std::{
     time::Duration,
 };
 
-use proto::internal::{
-    FetchSamplesRequest, FetchSamplesResponse, FetchSegmentRequest, FetchSegmentResponse, FetchSnapshotRequest,
-    JoinRequest, JoinResponse, PeerBatch, ProbeRequest, ProbeResponse, PushResponse, SendSnapshotResponse,
-    SnapshotChunk, peer_service_server::PeerService,
+use proto::{
+    ErrorReason,
+    internal::{
+        FetchSamplesRequest, FetchSamplesResponse, FetchSegmentRequest, FetchSegmentResponse, FetchSnapshotRequest,
+        JoinRequest, JoinResponse, PeerBatch, ProbeRequest, ProbeResponse, PushResponse, SendSnapshotResponse,
+        SnapshotChunk, peer_service_server::PeerService,
+    },
 };
 use replication::Input;
 use tokio::time::timeout;
@@ -60,7 +63,7 @@ impl PeerListener {
         let known = epochs.entry(from).or_insert(0);
         if epoch < *known || (first && epoch == *known) {
             let mut refused =
-                status::refused(Code::FailedPrecondition, "OLD_EPOCH", "a newer stream took over", "", "");
+                status::refused(Code::FailedPrecondition, ErrorReason::OldEpoch, "a newer stream took over", "", "");
             if let Ok(value) = known.to_string().parse() {
                 refused.metadata_mut().insert(EPOCH, value);
             }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use coordinator_core::{Core, Input as CoreInput, Settings, refusal};
+use coordinator_core::{Core, Input as CoreInput, Settings};
 use proto::{
     internal::{Caller, Refusal, call_request::Request},
     v1::{ListTasksRequest, Role},
@@ -115,7 +115,7 @@ fn a_call_that_holds_the_core_up_is_refused_from_then_on_and_another_member_is_t
 
     assert_eq!(reason(&mut guilty), "HELD_UP");
     eventually("leadership is handed on", || led.is_handed_on());
-    assert_eq!(reason(&mut innocent), refusal::LEADER_CHANGED);
+    assert_eq!(reason(&mut innocent), "LEADER_CHANGED");
     assert!(led.core.is_held_up());
     assert_eq!(led.ask("eve").err().unwrap().reason, "HELD_UP");
     assert_eq!(led.duty.culprits.told().len(), 1);

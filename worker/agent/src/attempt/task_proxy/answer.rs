@@ -10,6 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use http_body::{Frame, SizeHint};
+use proto::ErrorReason;
 use tokio::sync::watch;
 use tonic::{Code, Status, body::Body, codegen::http::HeaderMap};
 
@@ -46,7 +47,7 @@ impl http_body::Body for Answer {
             match Pin::new(&mut this.inner).poll_frame(context) {
                 Poll::Ready(Some(Err(lost))) => {
                     let message = format!("the connection to the coordinator was lost: {}", lost.message());
-                    refused(Code::Unavailable, "NO_COORDINATOR", &message, "call again")
+                    refused(Code::Unavailable, ErrorReason::NoCoordinator, &message, "call again")
                 }
                 Poll::Ready(frame) => return Poll::Ready(frame.and_then(Result::ok).map(Ok)),
                 Poll::Pending => return Poll::Pending,
