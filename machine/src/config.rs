@@ -5,7 +5,7 @@ use std::path::Path;
 use toml::{Table, Value};
 
 use crate::{
-    metadata::Facts,
+    metadata::InstanceIdentity,
     user_data::{Role, UserData},
 };
 
@@ -19,7 +19,7 @@ const CA: &str = "ca.pem";
 const TASKS_USE_ROLE: &str = "tasks-use-role";
 
 /// This machine's configuration for `/etc/millgrid`. Settings from the user data stay unchanged.
-pub fn complete(told: &UserData, facts: &Facts) -> Table {
+pub fn complete(told: &UserData, facts: &InstanceIdentity) -> Table {
     let mut config = told.config.clone();
     let mut add = |key: &str, value: String| {
         config.entry(key).or_insert(Value::String(value));
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     fn check(told: &str, expected: &str) {
-        let facts = Facts {
+        let facts = InstanceIdentity {
             instance: "i-1".to_owned(),
             instance_type: "c7g.4xlarge".to_owned(),
             zone: "eu-central-1a".to_owned(),

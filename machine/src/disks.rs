@@ -15,8 +15,8 @@ use crate::host::{Call, Failed, Host};
 /// The NVMe model name of instance stores.
 const INSTANCE_STORE: &str = "Amazon EC2 NVMe Instance Storage";
 /// The time to wait for the device of a volume that EC2 reports as attached.
-const APPEARS: Duration = Duration::from_secs(60);
-const LOOK: Duration = Duration::from_millis(100);
+const DEVICE_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Bytes that are checked for zeros at each end of a device that `blkid` doesn't recognize.
 const EDGE_BYTES: u64 = 1 << 20;
 /// The exit code of `blkid` when it recognizes nothing.
@@ -57,9 +57,9 @@ impl fmt::Display for Content {
 
 /// A failure to find or probe a device.
 #[derive(Debug, thiserror::Error)]
-pub enum Trouble {
+pub enum DeviceError {
     /// EC2 reports the volume as attached, but the kernel has no device for it.
-    #[error("{volume} is attached, but no device has its serial number after {} s; use an instance type of the Nitro system", APPEARS.as_secs())]
+    #[error("{volume} is attached, but no device has its serial number after {} s; use an instance type of the Nitro system", DEVICE_TIMEOUT.as_secs())]
     Absent {
         /// The volume.
         volume: String,
@@ -88,37 +88,37 @@ impl Disk {
 }
 
 /// The device of an attached volume: the system's names follow the order in which devices appear, not EC2's names.
-pub async fn of_volume(host: &Host, volume: &str) -> Result<Disk, Trouble> {
+pub async fn of_volume(host: &Host, volume: &str) -> Result<Disk, DeviceError> {
     let since = Instant::now();
     loop {
         if let Some(disk) = attached(host, volume)? {
             return Ok(disk);
         }
-        if since.elapsed() >= APPEARS {
-            return Err(Trouble::Absent { volume: volume.to_owned() });
+        if since.elapsed() >= DEVICE_TIMEOUT {
+            return Err(DeviceError::Absent { volume: volume.to_owned() });
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// The device of a volume, if it has appeared; doesn't wait.
-pub fn attached(host: &Host, volume: &str) -> Result<Option<Disk>, Trouble> {
+pub fn attached(host: &Host, volume: &str) -> Result<Option<Disk>, DeviceError> {
     let serial = volume.replace('-', "");
     Ok(all(host, "device/serial", &serial)?.into_iter().next())
 }
 
 /// The disks that are part of the machine itself, by name.
-pub fn instance_stores(host: &Host) -> Result<Vec<Disk>, Trouble> {
+pub fn instance_stores(host: &Host) -> Result<Vec<Disk>, DeviceError> {
     all(host, "device/model", INSTANCE_STORE)
 }
 
 /// The devices whose sysfs attribute `fact` has this value, sorted by name.
-fn all(host: &Host, fact: &str, value: &str) -> Result<Vec<Disk>, Trouble> {
+fn all(host: &Host, fact: &str, value: &str) -> Result<Vec<Disk>, DeviceError> {
     let folder = host.at("/sys/block");
     let entries = match fs::read_dir(&folder) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        Err(error) => return Err(Trouble::Unreadable { path: folder, error }),
+        Err(error) => return Err(DeviceError::Unreadable { path: folder, error }),
     };
     let known = entries.flatten().filter(|entry| {
         // Devices come and go while they are looked at.
@@ -135,7 +135,7 @@ fn all(host: &Host, fact: &str, value: &str) -> Result<Vec<Disk>, Trouble> {
 }
 
 /// The content of a device. It is blank only if `blkid` finds nothing and it [was never written](is_blank).
-pub async fn content(path: PathBuf) -> Result<Content, Trouble> {
+pub async fn content(path: PathBuf) -> Result<Content, DeviceError> {
     let said = Call::new("blkid", ["-p", "-o", "export"]).with([&path]).ask().await?;
     if said.code != Some(NOTHING) {
         return Ok(read(&said.output));
@@ -147,7 +147,7 @@ pub async fn content(path: PathBuf) -> Result<Content, Trouble> {
     match blank.await.expect("it doesn't panic") {
         Ok(true) => Ok(Content::Blank),
         Ok(false) => Ok(Content::Other("data in a form that `blkid` doesn't know".to_owned())),
-        Err(error) => Err(Trouble::Unreadable { path, error }),
+        Err(error) => Err(DeviceError::Unreadable { path, error }),
     }
 }
 

@@ -12,8 +12,8 @@ use aws_sdk_efs::{
 use crate::{
     aws::AwsError,
     host::Host,
-    metadata::Facts,
-    mounts::{self, NotMounted},
+    metadata::InstanceIdentity,
+    mounts::{self, MountError},
     user_data::Efs,
 };
 
@@ -22,18 +22,18 @@ use crate::{
 pub enum EfsError {
     /// The mount failed, although EFS reports nothing wrong.
     #[error("{0}; check that the security groups let this machine reach the mount target on port 2049")]
-    Refused(NotMounted),
+    Refused(MountError),
     /// The mount by name failed, and there is no address to fall back to.
     #[error("{mount}; {target}")]
     NoTarget {
         /// The failed mount.
-        mount: Box<NotMounted>,
+        mount: Box<MountError>,
         /// The reason why there is no address.
         target: TargetError,
     },
     /// The mount point or the program `mount` is unusable.
     #[error(transparent)]
-    Local(NotMounted),
+    Local(MountError),
 }
 
 /// The reason why a file system has no usable mount target.
@@ -59,10 +59,10 @@ pub enum TargetError {
 }
 
 /// Mounts a file system, unless something is mounted at its mount point.
-pub async fn mount(config: &SdkConfig, host: &Host, efs: &Efs, facts: &Facts) -> Result<(), EfsError> {
+pub async fn mount(config: &SdkConfig, host: &Host, efs: &Efs, facts: &InstanceIdentity) -> Result<(), EfsError> {
     let failed = match mounts::efs(host, efs, &facts.region, None).await {
         Ok(()) => return Ok(()),
-        Err(error @ NotMounted::NoPlace { .. }) => return Err(EfsError::Local(error)),
+        Err(error @ MountError::NoPlace { .. }) => return Err(EfsError::Local(error)),
         Err(error) => error,
     };
     let address = match find_target(&Client::new(config), efs, &facts.zone).await {

@@ -27,7 +27,7 @@ pub struct Account {
 /// A file that can't be written.
 #[derive(Debug, thiserror::Error)]
 #[error("can't write {path}: {error}")]
-pub struct NotWritten {
+pub struct WriteError {
     path: PathBuf,
     error: io::Error,
 }
@@ -44,16 +44,16 @@ impl Account {
     }
 
     /// Gives a folder to this user.
-    pub fn take(self, path: &Path) -> Result<(), NotWritten> {
+    pub fn take(self, path: &Path) -> Result<(), WriteError> {
         let taken = fs::metadata(path).and_then(|folder| {
             if folder.uid() == self.user { Ok(()) } else { chown(path, Some(self.user), Some(self.group)) }
         });
-        taken.map_err(|error| NotWritten { path: path.to_owned(), error })
+        taken.map_err(|error| WriteError { path: path.to_owned(), error })
     }
 }
 
 /// Ensures that a file below `/etc/millgrid` has this content, mode and owner; returns whether it was written.
-pub fn put(host: &Host, name: &str, content: &str, mode: u32, owner: Option<Account>) -> Result<bool, NotWritten> {
+pub fn put(host: &Host, name: &str, content: &str, mode: u32, owner: Option<Account>) -> Result<bool, WriteError> {
     let path = host.at(FOLDER).join(name);
     let right = |file: &fs::Metadata| {
         file.is_file() && file.mode() & 0o7777 == mode && owner.is_none_or(|owner| file.uid() == owner.user)
@@ -63,15 +63,15 @@ pub fn put(host: &Host, name: &str, content: &str, mode: u32, owner: Option<Acco
     {
         return Ok(false);
     }
-    write(&path, content, mode, owner).map_err(|error| NotWritten { path, error })?;
+    write(&path, content, mode, owner).map_err(|error| WriteError { path, error })?;
     tracing::info!("wrote {FOLDER}/{name}");
     Ok(true)
 }
 
 /// Removes a file, if it is there.
-pub fn remove(host: &Host, name: &str) -> Result<(), NotWritten> {
+pub fn remove(host: &Host, name: &str) -> Result<(), WriteError> {
     let path = host.at(FOLDER).join(name);
-    unlink(&path).map_err(|error| NotWritten { path, error })
+    unlink(&path).map_err(|error| WriteError { path, error })
 }
 
 /// Removes whatever file is at a path, if there is one.

@@ -16,15 +16,15 @@ pub const TARGET_STATE: &str = "autoscaling/target-lifecycle-state";
 /// The target state of a machine that its group is terminating.
 pub const TERMINATED: &str = "Terminated";
 
-const GO_ON: &str = "CONTINUE";
+const CONTINUE: &str = "CONTINUE";
 /// The number of heartbeats per heartbeat timeout.
 const SHARE: u32 = 3;
 /// The heartbeat timeout of a hook that specifies none.
-const USUAL: Duration = Duration::from_secs(3600);
+const DEFAULT_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// A life cycle transition at which a hook can hold a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Passage {
+pub enum Transition {
     /// Launching: before the machine is in service.
     In,
     /// Terminating: before the machine is terminated.
@@ -56,7 +56,7 @@ struct Hook {
     patience: Duration,
 }
 
-impl Passage {
+impl Transition {
     /// Reads a state of the life cycle, as `DescribeAutoScalingInstances` has it.
     fn place(self, state: &str) -> LifeCycle {
         match (self, state) {
@@ -82,13 +82,13 @@ impl Hooks {
     }
 
     /// Completes the life cycle actions if a hook holds the machine; returns where the machine was before.
-    pub async fn release(&self, passage: Passage) -> Result<LifeCycle, AwsError> {
+    pub async fn release(&self, passage: Transition) -> Result<LifeCycle, AwsError> {
         let (group, place) = self.look(passage).await?;
         if place == LifeCycle::Held {
             for hook in self.of(&group, passage).await? {
                 let call = self.client.complete_lifecycle_action().auto_scaling_group_name(&group);
                 let call = call.instance_id(&self.instance).lifecycle_hook_name(&hook.name);
-                let done = call.lifecycle_action_result(GO_ON).send().await;
+                let done = call.lifecycle_action_result(CONTINUE).send().await;
                 done.map_err(|error| AwsError::new("autoscaling:CompleteLifecycleAction", &error))?;
                 tracing::info!("completed the lifecycle hook {} of {group}", hook.name);
             }
@@ -102,7 +102,7 @@ impl Hooks {
         loop {
             sleep(period).await;
             if metadata.find(TARGET_STATE).await.is_ok_and(|target| target.as_deref() == Some(TERMINATED))
-                && let Err(error) = self.release(Passage::Out).await
+                && let Err(error) = self.release(Transition::Out).await
             {
                 tracing::warn!("{error}");
             }
@@ -110,7 +110,7 @@ impl Hooks {
     }
 
     /// Sends heartbeats while a hook holds the machine. May be called often: it sends only when one is due.
-    pub async fn hold(&mut self, passage: Passage) -> Result<(), AwsError> {
+    pub async fn hold(&mut self, passage: Transition) -> Result<(), AwsError> {
         if self.beat_at.is_some_and(|at| Instant::now() < at) {
             return Ok(());
         }
@@ -118,7 +118,7 @@ impl Hooks {
         if place != LifeCycle::Held {
             return Ok(());
         }
-        let mut patience = USUAL;
+        let mut patience = DEFAULT_HEARTBEAT_TIMEOUT;
         for hook in self.of(&group, passage).await? {
             let call = self.client.record_lifecycle_action_heartbeat().auto_scaling_group_name(&group);
             let call = call.instance_id(&self.instance).lifecycle_hook_name(&hook.name);
@@ -130,7 +130,7 @@ impl Hooks {
     }
 
     /// The machine's group, and where it is. Outside of any group nothing holds it.
-    async fn look(&self, passage: Passage) -> Result<(String, LifeCycle), AwsError> {
+    async fn look(&self, passage: Transition) -> Result<(String, LifeCycle), AwsError> {
         let asked = self.client.describe_auto_scaling_instances().instance_ids(&self.instance).send().await;
         let answer = asked.map_err(|error| AwsError::new("autoscaling:DescribeAutoScalingInstances", &error))?;
         let found = answer.auto_scaling_instances().first();
@@ -140,7 +140,7 @@ impl Hooks {
         }))
     }
 
-    async fn of(&self, group: &str, passage: Passage) -> Result<Vec<Hook>, AwsError> {
+    async fn of(&self, group: &str, passage: Transition) -> Result<Vec<Hook>, AwsError> {
         let asked = self.client.describe_lifecycle_hooks().auto_scaling_group_name(group).send().await;
         let answer = asked.map_err(|error| AwsError::new("autoscaling:DescribeLifecycleHooks", &error))?;
         let own =
@@ -149,7 +149,7 @@ impl Hooks {
             let patience = hook.heartbeat_timeout().and_then(|seconds| u64::try_from(seconds).ok());
             Some(Hook {
                 name: hook.lifecycle_hook_name()?.to_owned(),
-                patience: patience.map_or(USUAL, Duration::from_secs),
+                patience: patience.map_or(DEFAULT_HEARTBEAT_TIMEOUT, Duration::from_secs),
             })
         });
         Ok(read.collect())
@@ -172,7 +172,11 @@ mod tests {
             ("Terminating:Proceed", LifeCycle::Behind, LifeCycle::Behind),
             ("Terminated", LifeCycle::Behind, LifeCycle::Behind),
         ] {
-            assert_eq!((Passage::In.place(state), Passage::Out.place(state)), (through_in, through_out), "{state}");
+            assert_eq!(
+                (Transition::In.place(state), Transition::Out.place(state)),
+                (through_in, through_out),
+                "{state}"
+            );
         }
     }
 }

@@ -10,7 +10,7 @@ use std::{
 use tokio::{process::Command, time::timeout};
 
 /// The timeout of a program: enough to format a large volume, and a bound on a hung mount.
-const PATIENCE: Duration = Duration::from_secs(180);
+const PROGRAM_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The system below a folder, which is `/` but for tests.
 #[derive(Debug, Clone)]
@@ -45,13 +45,13 @@ pub enum Failed {
         message: String,
     },
     /// The program timed out and was killed.
-    #[error("`{}` timed out after {} s", .0, PATIENCE.as_secs())]
+    #[error("`{}` timed out after {} s", .0, PROGRAM_TIMEOUT.as_secs())]
     Slow(Call),
 }
 
 /// A program's output and exit code.
 #[derive(Debug)]
-pub struct Said {
+pub struct ProgramOutput {
     /// The program's exit code; none if a signal ended it.
     pub code: Option<i32>,
     /// The program's standard output.
@@ -96,15 +96,15 @@ impl Call {
     }
 
     /// Runs the program and returns its output, whatever its exit code.
-    pub async fn ask(&self) -> Result<Said, Failed> {
+    pub async fn ask(&self) -> Result<ProgramOutput, Failed> {
         let mut command = Command::new(self.program);
         // The `sbin` folders aren't on every user's PATH.
         let path = format!("{}:/usr/sbin:/sbin", env::var("PATH").unwrap_or_default());
         command.args(&self.arguments).env("PATH", path).env("LC_ALL", "C").stdin(Stdio::null()).kill_on_drop(true);
-        let ended = timeout(PATIENCE, command.output()).await.map_err(|_| Failed::Slow(self.clone()))?;
+        let ended = timeout(PROGRAM_TIMEOUT, command.output()).await.map_err(|_| Failed::Slow(self.clone()))?;
         let ended = ended.map_err(|error| Failed::NotStarted { program: self.program, error })?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        Ok(Said { code: ended.status.code(), output: text(&ended.stdout), error: text(&ended.stderr) })
+        Ok(ProgramOutput { code: ended.status.code(), output: text(&ended.stdout), error: text(&ended.stderr) })
     }
 }
 

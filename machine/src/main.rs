@@ -33,7 +33,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use tracing_subscriber::EnvFilter;
 
-use crate::prepare::NotReady;
+use crate::prepare::PrepareError;
 
 /// The exit code for a failure that a restart may fix.
 const FAILED: u8 = 1;
@@ -70,7 +70,7 @@ async fn main() -> ExitCode {
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(false).init();
     let ended = match options.command {
         Command::Prepare(options) => prepare::run(options).await.map_err(|error| {
-            let code = if matches!(error, NotReady::Wrong(_)) { WRONG } else { FAILED };
+            let code = if matches!(error, PrepareError::Wrong(_)) { WRONG } else { FAILED };
             (code, error.to_string())
         }),
         Command::Watch(options) => watch::run(options).await.map_err(|error| (FAILED, error.to_string())),

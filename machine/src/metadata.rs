@@ -21,7 +21,7 @@ pub struct Metadata {
 
 /// The identity and the placement of an instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Facts {
+pub struct InstanceIdentity {
     /// The instance's id, `i-...`.
     pub instance: String,
     /// The instance type, e.g. `c7g.4xlarge`.
@@ -38,7 +38,7 @@ pub struct Facts {
 
 /// The reason why an item of metadata is unavailable.
 #[derive(Debug, thiserror::Error)]
-pub enum NoMetadata {
+pub enum MetadataError {
     /// No answer, or a refusal.
     #[error(
         "the instance metadata service didn't return `{path}`: {why}; it must be enabled for this instance, and this \
@@ -66,8 +66,8 @@ impl Metadata {
     }
 
     /// Reads this instance's identity and placement.
-    pub async fn facts(&self) -> Result<Facts, NoMetadata> {
-        Ok(Facts {
+    pub async fn facts(&self) -> Result<InstanceIdentity, MetadataError> {
+        Ok(InstanceIdentity {
             instance: self.get("instance-id").await?,
             instance_type: self.get("instance-type").await?,
             zone: self.get("placement/availability-zone").await?,
@@ -78,24 +78,24 @@ impl Metadata {
     }
 
     /// The instance's user data; empty if there is none.
-    pub async fn user_data(&self) -> Result<String, NoMetadata> {
+    pub async fn user_data(&self) -> Result<String, MetadataError> {
         Ok(self.ask(USER_DATA).await?.unwrap_or_default())
     }
 
     /// Reads one item of metadata, which may be absent.
-    pub async fn find(&self, name: &str) -> Result<Option<String>, NoMetadata> {
+    pub async fn find(&self, name: &str) -> Result<Option<String>, MetadataError> {
         self.ask(&format!("{META_DATA}{name}")).await
     }
 
-    async fn get(&self, name: &str) -> Result<String, NoMetadata> {
-        self.find(name).await?.ok_or_else(|| NoMetadata::Missing { path: name.to_owned() })
+    async fn get(&self, name: &str) -> Result<String, MetadataError> {
+        self.find(name).await?.ok_or_else(|| MetadataError::Missing { path: name.to_owned() })
     }
 
-    async fn ask(&self, path: &str) -> Result<Option<String>, NoMetadata> {
+    async fn ask(&self, path: &str) -> Result<Option<String>, MetadataError> {
         match self.client.get(path).await {
             Ok(answer) => Ok(Some(answer.into())),
             Err(ImdsError::ErrorResponse(answer)) if answer.response().status().as_u16() == NOT_FOUND => Ok(None),
-            Err(error) => Err(NoMetadata::Failed { path: path.to_owned(), why: millgrid_aws::root_cause(&error) }),
+            Err(error) => Err(MetadataError::Failed { path: path.to_owned(), why: millgrid_aws::root_cause(&error) }),
         }
     }
 }

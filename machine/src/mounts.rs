@@ -9,7 +9,7 @@ use std::{
 };
 
 use crate::{
-    disks::{self, Content, Trouble},
+    disks::{self, Content, DeviceError},
     host::{Call, Failed, Host},
     user_data::Efs,
 };
@@ -29,7 +29,7 @@ pub enum Format {
 
 /// A failure to mount a file system.
 #[derive(Debug, thiserror::Error)]
-pub enum NotMounted {
+pub enum MountError {
     /// Another device is mounted at the mount point.
     #[error("something else is mounted at {0}; unmount it, or give another path")]
     Taken(PathBuf),
@@ -43,7 +43,7 @@ pub enum NotMounted {
     },
     /// A device can't be found or probed.
     #[error(transparent)]
-    Trouble(#[from] Trouble),
+    Trouble(#[from] DeviceError),
     /// `mkfs` or `mount` failed.
     #[error(transparent)]
     Failed(#[from] Failed),
@@ -58,13 +58,13 @@ pub enum NotMounted {
 }
 
 /// Mounts a device, and formats it before if it is blank.
-pub async fn device(host: &Host, device: &Path, format: Format, mount: &Path) -> Result<(), NotMounted> {
+pub async fn device(host: &Host, device: &Path, format: Format, mount: &Path) -> Result<(), MountError> {
     let place = prepare(host, mount)?;
     if let Some(mounted) = find(&table()?, &place) {
         let number =
-            fs::metadata(device).map_err(|error| NotMounted::NoPlace { path: device.to_owned(), error })?.rdev();
+            fs::metadata(device).map_err(|error| MountError::NoPlace { path: device.to_owned(), error })?.rdev();
         let number = format!("{}:{}", rustix::fs::major(number), rustix::fs::minor(number));
-        return if mounted == number { Ok(()) } else { Err(NotMounted::Taken(place)) };
+        return if mounted == number { Ok(()) } else { Err(MountError::Taken(place)) };
     }
     for call in calls(disks::content(device.to_owned()).await?, device, format, &place)? {
         call.run().await?;
@@ -73,7 +73,7 @@ pub async fn device(host: &Host, device: &Path, format: Format, mount: &Path) ->
 }
 
 /// The commands that mount a device with this content.
-fn calls(content: Content, device: &Path, format: Format, place: &Path) -> Result<Vec<Call>, NotMounted> {
+fn calls(content: Content, device: &Path, format: Format, place: &Path) -> Result<Vec<Call>, MountError> {
     let make = match format {
         // No room is kept for root: coordinators have a reserve of their own.
         Format::Ext4 => Call::new("mkfs.ext4", ["-q", "-m", "0"]),
@@ -84,14 +84,14 @@ fn calls(content: Content, device: &Path, format: Format, place: &Path) -> Resul
         Content::Blank => Ok(vec![make.with([device]), mount]),
         Content::FileSystem(_) => Ok(vec![mount]),
         Content::ArrayMember | Content::Other(_) => {
-            Err(NotMounted::Occupied { device: device.to_owned(), content: content.to_string() })
+            Err(MountError::Occupied { device: device.to_owned(), content: content.to_string() })
         }
     }
 }
 
 /// Mounts an Elastic File System, where nothing is mounted yet. Without the `address` of a mount target it uses the
 /// file system's name, which leads to the one in the machine's own zone.
-pub async fn efs(host: &Host, efs: &Efs, region: &str, address: Option<&str>) -> Result<(), NotMounted> {
+pub async fn efs(host: &Host, efs: &Efs, region: &str, address: Option<&str>) -> Result<(), MountError> {
     let place = prepare(host, &efs.mount)?;
     if find(&table()?, &place).is_none() {
         efs_call(efs, region, address, &place).run().await?;
@@ -117,14 +117,14 @@ fn efs_call(efs: &Efs, region: &str, address: Option<&str>, place: &Path) -> Cal
 }
 
 /// Creates the mount point and returns its canonical path.
-fn prepare(host: &Host, mount: &Path) -> Result<PathBuf, NotMounted> {
+fn prepare(host: &Host, mount: &Path) -> Result<PathBuf, MountError> {
     let path = host.at(mount);
     let made = fs::create_dir_all(&path).and_then(|()| fs::canonicalize(&path));
-    made.map_err(|error| NotMounted::NoPlace { path, error })
+    made.map_err(|error| MountError::NoPlace { path, error })
 }
 
-fn table() -> Result<String, NotMounted> {
-    fs::read_to_string(TABLE).map_err(|error| NotMounted::NoPlace { path: TABLE.into(), error })
+fn table() -> Result<String, MountError> {
+    fs::read_to_string(TABLE).map_err(|error| MountError::NoPlace { path: TABLE.into(), error })
 }
 
 /// The `MAJOR:MINOR` of the device mounted at a path, from proc_pid_mountinfo(5). The latest mount wins.

@@ -15,15 +15,15 @@ use crate::{
     config, disks,
     ec2::{Ec2, NewVolume},
     efs::{self, EfsError},
-    files::{self, Account, NotWritten, PUBLIC},
+    files::{self, Account, PUBLIC, WriteError},
     hooks::Hooks,
     host::Host,
-    metadata::{Facts, Metadata, NoMetadata},
-    mounts::{self, Format, NotMounted},
+    metadata::{InstanceIdentity, Metadata, MetadataError},
+    mounts::{self, Format, MountError},
     scratch,
-    secrets::{self, NoSecret},
-    user_data::{Role, UserData, Wrong},
-    volumes::{self, NoVolume, Patience, Purpose, SCRATCH, SLOT},
+    secrets::{self, SecretError},
+    user_data::{Role, UserData, UserDataError},
+    volumes::{self, Purpose, SCRATCH, SLOT, VolumeError, WaitTiming},
 };
 
 /// The user that coordinators run as, if it exists.
@@ -59,10 +59,10 @@ pub struct Options {
 
 /// The reason why the machine isn't ready.
 #[derive(Debug, thiserror::Error)]
-pub enum NotReady {
+pub enum PrepareError {
     /// The user data is invalid.
     #[error(transparent)]
-    Wrong(#[from] Wrong),
+    Wrong(#[from] UserDataError),
     /// The file with the user data can't be read.
     #[error("can't read {path}: {error}")]
     NoUserData {
@@ -73,29 +73,29 @@ pub enum NotReady {
     },
     /// The instance metadata can't be read.
     #[error(transparent)]
-    NoMetadata(#[from] NoMetadata),
+    NoMetadata(#[from] MetadataError),
     /// There is no volume.
     #[error(transparent)]
-    NoVolume(#[from] NoVolume),
+    NoVolume(#[from] VolumeError),
     /// The volume's device can't be found.
     #[error(transparent)]
-    Trouble(#[from] disks::Trouble),
+    Trouble(#[from] disks::DeviceError),
     /// A file system can't be mounted.
     #[error(transparent)]
-    NotMounted(#[from] NotMounted),
+    NotMounted(#[from] MountError),
     /// An Elastic File System can't be mounted.
     #[error(transparent)]
     Efs(#[from] EfsError),
     /// A secret can't be read.
     #[error(transparent)]
-    NoSecret(#[from] NoSecret),
+    NoSecret(#[from] SecretError),
     /// A file can't be written.
     #[error(transparent)]
-    NotWritten(#[from] NotWritten),
+    NotWritten(#[from] WriteError),
 }
 
 /// Makes the machine ready.
-pub async fn run(options: Options) -> Result<(), NotReady> {
+pub async fn run(options: Options) -> Result<(), PrepareError> {
     let host = Host::new(options.root.clone());
     let mut retries = Retries::new(&options);
     let file = read_file(&host, options.user_data)?;
@@ -111,7 +111,7 @@ pub async fn run(options: Options) -> Result<(), NotReady> {
         Ok(told) => told,
         Err(error) => return Err(retries.give_up(error.into()).await),
     };
-    let patience = Patience { limit: Duration::from_secs(options.patience), pause: retries.period };
+    let patience = WaitTiming { limit: Duration::from_secs(options.patience), pause: retries.period };
     let hooks = Hooks::new(facts.instance.clone(), &facts.region).await;
     let mut machine = Preparation { aws, host, facts, told, patience, failed_searches: 0 };
     // `watch` starts only on a prepared machine, and a hook would hold this one until its timeout.
@@ -128,17 +128,17 @@ pub async fn run(options: Options) -> Result<(), NotReady> {
 }
 
 /// The user data in the given file or in the usual one; `None` if the instance's own is to be used.
-fn read_file(host: &Host, given: Option<PathBuf>) -> Result<Option<String>, NotReady> {
+fn read_file(host: &Host, given: Option<PathBuf>) -> Result<Option<String>, PrepareError> {
     let is_optional = given.is_none();
     let path = given.unwrap_or_else(|| host.at(USER_DATA_FILE));
     match std::fs::read_to_string(&path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if is_optional && error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(NotReady::NoUserData { path, error }),
+        Err(error) => Err(PrepareError::NoUserData { path, error }),
     }
 }
 
-async fn read_metadata(file: Option<&str>) -> Result<(Facts, String), NoMetadata> {
+async fn read_metadata(file: Option<&str>) -> Result<(InstanceIdentity, String), MetadataError> {
     let metadata = Metadata::new();
     let facts = metadata.facts().await?;
     match file {
@@ -165,7 +165,7 @@ impl Retries {
 
     /// Pauses before the next try, or returns the error if the time is up. Every error is worth a retry: a permission or a
     /// parameter may be seconds away, and an operator may repair the rest.
-    async fn wait(&mut self, error: NotReady) -> Result<(), NotReady> {
+    async fn wait(&mut self, error: PrepareError) -> Result<(), PrepareError> {
         if self.began.elapsed() >= self.limit {
             return Err(self.give_up(error).await);
         }
@@ -177,7 +177,7 @@ impl Retries {
         Ok(())
     }
 
-    async fn give_up(&self, error: NotReady) -> NotReady {
+    async fn give_up(&self, error: PrepareError) -> PrepareError {
         self.report(&format!("this machine can't be prepared: {error}")).await;
         error
     }
@@ -193,23 +193,23 @@ impl Retries {
 struct Preparation {
     aws: SdkConfig,
     host: Host,
-    facts: Facts,
+    facts: InstanceIdentity,
     told: UserData,
-    patience: Patience,
+    patience: WaitTiming,
     /// The searches for a volume in which every new one failed. The next search needs new idempotency tokens.
     failed_searches: u32,
 }
 
 impl Preparation {
-    async fn prepare_with(&mut self, retries: &mut Retries) -> Result<(), NotReady> {
+    async fn prepare_with(&mut self, retries: &mut Retries) -> Result<(), PrepareError> {
         while let Err(error) = self.prepare().await {
-            self.failed_searches += u32::from(matches!(error, NotReady::NoVolume(NoVolume::Failing(_))));
+            self.failed_searches += u32::from(matches!(error, PrepareError::NoVolume(VolumeError::Failing(_))));
             retries.wait(error).await?;
         }
         Ok(())
     }
 
-    async fn prepare(&self) -> Result<(), NotReady> {
+    async fn prepare(&self) -> Result<(), PrepareError> {
         if let Err(error) = self.mount().await {
             // Without its disk the program would start on an empty folder; removing its configuration prevents the start.
             files::remove(&self.host, self.told.role.config_file())?;
@@ -218,7 +218,7 @@ impl Preparation {
         self.write().await
     }
 
-    async fn mount(&self) -> Result<(), NotReady> {
+    async fn mount(&self) -> Result<(), PrepareError> {
         if let Some(volume) = &self.told.volume {
             let purpose = Purpose { tag: SLOT, value: volume.slot.clone(), ends_with_machine: false };
             let new = NewVolume {
@@ -258,7 +258,7 @@ impl Preparation {
 
     /// The device of a volume. A volume that was found before and is still attached is used without asking EC2, so that
     /// a machine can reboot while AWS's control plane is down.
-    async fn volume(&self, purpose: &Purpose, new: NewVolume) -> Result<PathBuf, NotReady> {
+    async fn volume(&self, purpose: &Purpose, new: NewVolume) -> Result<PathBuf, PrepareError> {
         let note = format!("{}.volume", purpose.tag.replace(':', "-"));
         if let Some(text) = files::read(&self.host, &note)
             && let Some((value, volume)) = text.trim().split_once(' ')
@@ -282,7 +282,7 @@ impl Preparation {
         Ok(disk.path(&self.host))
     }
 
-    async fn write(&self) -> Result<(), NotReady> {
+    async fn write(&self) -> Result<(), PrepareError> {
         let (host, told) = (&self.host, &self.told);
         for (name, content) in &told.files {
             files::put(host, name, content, PUBLIC, None)?;

@@ -6,9 +6,9 @@
 use std::path::PathBuf;
 
 use crate::{
-    disks::{self, Content, Disk, Trouble},
+    disks::{self, Content, DeviceError, Disk},
     host::{Call, Host},
-    mounts::NotMounted,
+    mounts::MountError,
 };
 
 /// The array's name.
@@ -28,7 +28,7 @@ enum Step {
 }
 
 /// The device that all instance stores are on; nothing if there are none.
-pub async fn instance_store(host: &Host) -> Result<Option<PathBuf>, NotMounted> {
+pub async fn instance_store(host: &Host) -> Result<Option<PathBuf>, MountError> {
     // The first pass may build the array; the second finds it.
     for _ in 0..2 {
         let disks = disks::instance_stores(host)?;
@@ -43,11 +43,11 @@ pub async fn instance_store(host: &Host) -> Result<Option<PathBuf>, NotMounted> 
             Step::Join(call) => call.run().await?,
             Step::Occupied(index) => {
                 let content = format!("{}, and can't be joined with the others", contents[index]);
-                return Err(NotMounted::Occupied { device: paths[index].clone(), content });
+                return Err(MountError::Occupied { device: paths[index].clone(), content });
             }
         }
     }
-    Err(Trouble::NotJoined.into())
+    Err(DeviceError::NotJoined.into())
 }
 
 fn next(disks: &[Disk], paths: &[PathBuf], contents: &[Content]) -> Step {

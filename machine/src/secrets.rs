@@ -6,7 +6,7 @@ use aws_config::SdkConfig;
 
 use crate::{
     aws::AwsError,
-    files::{self, Account, NotWritten, PUBLIC, SECRET},
+    files::{self, Account, PUBLIC, SECRET, WriteError},
     host::Host,
     user_data::parameter,
 };
@@ -16,7 +16,7 @@ const RECORD: &str = "secrets.sources";
 
 /// A failure to install the secrets.
 #[derive(Debug, thiserror::Error)]
-pub enum NoSecret {
+pub enum SecretError {
     /// A parameter can't be read.
     #[error(
         "can't read the parameter `{name}`: {error}; it must exist, and the machine's role must be able to decrypt it"
@@ -29,7 +29,7 @@ pub enum NoSecret {
     },
     /// A file can't be written.
     #[error(transparent)]
-    NotWritten(#[from] NotWritten),
+    NotWritten(#[from] WriteError),
 }
 
 /// Writes each secret to its file. If one can't be read, the files of an earlier boot stay in use: all of them, since a new
@@ -39,7 +39,7 @@ pub async fn install(
     (host, instance): (&Host, &str),
     sources: &BTreeMap<String, String>,
     owner: Option<Account>,
-) -> Result<(), NoSecret> {
+) -> Result<(), SecretError> {
     if sources.is_empty() {
         return Ok(());
     }
@@ -68,13 +68,13 @@ pub async fn install(
 async fn read_all<'a>(
     config: &SdkConfig,
     sources: &'a BTreeMap<String, String>,
-) -> Result<Vec<(&'a str, String)>, NoSecret> {
+) -> Result<Vec<(&'a str, String)>, SecretError> {
     let client = aws_sdk_ssm::Client::new(config);
     let mut values = Vec::new();
     for (file, source) in sources {
         let name = parameter(source).expect("the user data was validated");
         let answer = client.get_parameter().name(name).with_decryption(true).send().await.map_err(|error| {
-            NoSecret::Unreadable { name: name.to_owned(), error: AwsError::new("ssm:GetParameter", &error) }
+            SecretError::Unreadable { name: name.to_owned(), error: AwsError::new("ssm:GetParameter", &error) }
         })?;
         values.push((file.as_str(), answer.parameter.and_then(|parameter| parameter.value).unwrap_or_default()));
     }

@@ -13,7 +13,7 @@ use toml::Table;
 use crate::volumes::{SCRATCH, SLOT, USED};
 
 /// AWS's own bound, before base64.
-const MOST_BYTES: usize = 16 << 10;
+const MAX_BYTES: usize = 16 << 10;
 /// The prefix of a secret's source: a parameter of AWS Systems Manager.
 const PARAMETER: &str = "ssm:";
 
@@ -105,9 +105,9 @@ pub struct Efs {
 
 /// The reason why the user data is invalid.
 #[derive(Debug, thiserror::Error)]
-pub enum Wrong {
+pub enum UserDataError {
     /// A launch template can't hold so much.
-    #[error("the user data has {0} bytes, {MOST_BYTES} at most")]
+    #[error("the user data has {0} bytes, {MAX_BYTES} at most")]
     Long(usize),
     /// No TOML, an unknown key, or a value of another kind.
     #[error(transparent)]
@@ -130,12 +130,13 @@ fn gp3() -> String {
 
 impl UserData {
     /// Parses and validates user data.
-    pub fn parse(text: &str) -> Result<Self, Wrong> {
-        if text.len() > MOST_BYTES {
-            return Err(Wrong::Long(text.len()));
+    pub fn parse(text: &str) -> Result<Self, UserDataError> {
+        if text.len() > MAX_BYTES {
+            return Err(UserDataError::Long(text.len()));
         }
         let told: Self = millgrid_config::from_toml(Path::new("user data"), text)?;
-        let wrong = |key: String, value: &str, way_out| Err(Wrong::Value { key, value: value.to_owned(), way_out });
+        let wrong =
+            |key: String, value: &str, way_out| Err(UserDataError::Value { key, value: value.to_owned(), way_out });
         if let Some(group) = told.log_group.as_ref().filter(|group| !is_name(&group.replace('#', "-"))) {
             return wrong("log_group".to_owned(), group, "give the name of a log group, such as /millgrid/lab/workers");
         }
@@ -235,7 +236,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    const WHOLE: &str = r#"
+    const FULL_EXAMPLE: &str = r#"
 role = "coordinator"
 [volume]
 slot = "lab/c1"
@@ -256,7 +257,7 @@ name = "c1"
 
     #[test]
     fn the_contracts_keys_are_read() {
-        let told = UserData::parse(WHOLE).unwrap();
+        let told = UserData::parse(FULL_EXAMPLE).unwrap();
         let volume = told.volume.unwrap();
         assert_eq!((told.role, volume.kind.as_str(), volume.iops), (Role::Coordinator, "gp3", None));
         assert_eq!(told.scratch.unwrap().size_gib, 0);
@@ -287,10 +288,10 @@ name = "c1"
             ("ssm:/lab/c1/key", "/lab/c1/key", "secrets.c1.key"),
             ("ssm:/lab/c1/key", "ssm:/lab/\\\"}", "secrets.c1.key"),
         ] {
-            assert!(WHOLE.contains(from), "{from}");
-            let problem = UserData::parse(&WHOLE.replacen(from, to, 1)).unwrap_err().to_string();
+            assert!(FULL_EXAMPLE.contains(from), "{from}");
+            let problem = UserData::parse(&FULL_EXAMPLE.replacen(from, to, 1)).unwrap_err().to_string();
             assert!(problem.contains(named), "{to}: {problem}");
         }
-        UserData::parse(&format!("{WHOLE}\n#{}", "x".repeat(MOST_BYTES))).unwrap_err();
+        UserData::parse(&format!("{FULL_EXAMPLE}\n#{}", "x".repeat(MAX_BYTES))).unwrap_err();
     }
 }

@@ -28,7 +28,7 @@ pub const SCRATCH: &str = "millgrid:scratch";
 /// The tag that AWS's console shows as the name.
 const NAME: &str = "Name";
 /// The most volumes that one search creates before it gives up.
-const MOST_MADE: usize = 3;
+const MAX_CREATED_VOLUMES: usize = 3;
 /// EC2 may not list yet what it has just made; what it hasn't listed after so long was deleted.
 const UNLISTED: Duration = Duration::from_secs(60);
 /// While calls fail, the polling interval doubles up to this multiple.
@@ -49,7 +49,7 @@ pub struct Purpose {
 
 /// The timing of the wait for a volume.
 #[derive(Debug, Clone, Copy)]
-pub struct Patience {
+pub struct WaitTiming {
     /// The total timeout, mostly spent waiting for a previous machine to release the volume.
     pub limit: Duration,
     /// The polling interval.
@@ -58,7 +58,7 @@ pub struct Patience {
 
 /// A failure to obtain a volume.
 #[derive(Debug, thiserror::Error)]
-pub enum NoVolume {
+pub enum VolumeError {
     /// A call to EC2 failed.
     #[error(transparent)]
     Failed(#[from] AwsError),
@@ -89,7 +89,7 @@ pub enum NoVolume {
     },
     /// Every newly created volume has failed.
     #[error(
-        "{MOST_MADE} new volumes have failed, the last one is {0}; if `kms_key` is set, allow the machine's role to use it"
+        "{MAX_CREATED_VOLUMES} new volumes have failed, the last one is {0}; if `kms_key` is set, allow the machine's role to use it"
     )]
     Failing(String),
     /// All device names are taken.
@@ -103,8 +103,8 @@ pub async fn settle(
     me: &str,
     purpose: &Purpose,
     new: &NewVolume,
-    patience: Patience,
-) -> Result<String, NoVolume> {
+    patience: WaitTiming,
+) -> Result<String, VolumeError> {
     let mut search = Search { ec2, me, purpose, new, made: Vec::new(), devices_tried: 0 };
     let (since, mut said, mut backoff) = (Instant::now(), String::new(), 1);
     loop {
@@ -113,7 +113,7 @@ pub async fn settle(
         let reason = match progress {
             Ok(Progress::Found(volume)) => return Ok(volume),
             Ok(Progress::Waits(reason)) => reason,
-            Err(NoVolume::Failed(failure)) if ec2::is_transient(&failure) => failure.to_string(),
+            Err(VolumeError::Failed(failure)) if ec2::is_transient(&failure) => failure.to_string(),
             Err(error) => return Err(error),
         };
         if reason != said {
@@ -122,7 +122,7 @@ pub async fn settle(
         }
         if since.elapsed() >= patience.limit {
             let (tag, value) = (purpose.tag, purpose.value.clone());
-            return Err(NoVolume::Late { tag, value, limit: patience.limit, reason });
+            return Err(VolumeError::Late { tag, value, limit: patience.limit, reason });
         }
         sleep(patience.pause * backoff).await;
     }
@@ -148,7 +148,7 @@ enum Progress {
 
 impl Search<'_> {
     /// Reads the state from EC2 and takes the next step.
-    async fn advance(&mut self) -> Result<Progress, NoVolume> {
+    async fn advance(&mut self) -> Result<Progress, VolumeError> {
         let (ec2, me, purpose) = (self.ec2, self.me, self.purpose);
         let mut volumes = ec2.volumes(&self.new.zone, purpose.tag, &purpose.value).await?;
         let unlisted = self
@@ -164,11 +164,11 @@ impl Search<'_> {
             Step::Use(volume) => return Ok(Progress::Found(volume)),
             Step::Wait(reason) => reason,
             Step::Ambiguous(volumes) => {
-                return Err(NoVolume::Ambiguous { tag: purpose.tag, value: purpose.value.clone(), volumes });
+                return Err(VolumeError::Ambiguous { tag: purpose.tag, value: purpose.value.clone(), volumes });
             }
             Step::Create => {
-                if let Some((last, _)) = self.made.get(MOST_MADE - 1) {
-                    return Err(NoVolume::Failing(last.clone()));
+                if let Some((last, _)) = self.made.get(MAX_CREATED_VOLUMES - 1) {
+                    return Err(VolumeError::Failing(last.clone()));
                 }
                 // The token is the same for the same try, even after a restart, so that a lost response creates no
                 // second volume.
@@ -189,7 +189,7 @@ impl Search<'_> {
                 let taken = instances.get(me).map(|instance| instance.devices.as_slice()).unwrap_or_default();
                 let free: Vec<String> =
                     DEVICES.map(|letter| format!("/dev/sd{letter}")).filter(|device| !taken.contains(device)).collect();
-                let device = free.get(self.devices_tried % free.len().max(1)).ok_or(NoVolume::Full)?;
+                let device = free.get(self.devices_tried % free.len().max(1)).ok_or(VolumeError::Full)?;
                 self.devices_tried += 1;
                 ec2.attach_volume(&volume, me, device).await?;
                 format!("attaching {volume} as {device}")

@@ -14,12 +14,12 @@ use clap::Args;
 use serde::Deserialize;
 use tokio::time::sleep;
 
-use self::worker::{NotTold, Worker};
+use self::worker::{NotifyError, Worker};
 use crate::{
     files,
-    hooks::{Hooks, LifeCycle, Passage, TARGET_STATE, TERMINATED},
+    hooks::{Hooks, LifeCycle, TARGET_STATE, TERMINATED, Transition},
     host::{Call, Host},
-    metadata::{Metadata, NoMetadata},
+    metadata::{Metadata, MetadataError},
     user_data::Role,
 };
 
@@ -46,16 +46,16 @@ pub struct Options {
 
 /// The reason why the watch can't start.
 #[derive(Debug, thiserror::Error)]
-pub enum NotWatching {
+pub enum WatchError {
     /// The instance metadata can't be read.
     #[error(transparent)]
-    NoMetadata(#[from] NoMetadata),
+    NoMetadata(#[from] MetadataError),
     /// Neither a worker nor a coordinator is configured.
     #[error("there is neither worker.toml nor coordinator.toml in /etc/millgrid; run `millgrid-machine prepare` first")]
     NotPrepared,
     /// The worker's configuration is of no use.
     #[error(transparent)]
-    NotTold(#[from] NotTold),
+    NotTold(#[from] NotifyError),
 }
 
 /// The metadata item `spot/instance-action`.
@@ -76,12 +76,12 @@ enum End {
 }
 
 /// Watches until the machine is gone.
-pub async fn run(options: Options) -> Result<(), NotWatching> {
+pub async fn run(options: Options) -> Result<(), WatchError> {
     let metadata = Metadata::new();
     let facts = metadata.facts().await?;
     let host = Host::new(options.root);
     let role = Role::ALL.into_iter().find(|role| files::read(&host, role.config_file()).is_some());
-    let mut occupant = match role.ok_or(NotWatching::NotPrepared)? {
+    let mut occupant = match role.ok_or(WatchError::NotPrepared)? {
         Role::Worker => Occupant::Worker(Worker::open(&host, Duration::from_secs(options.drain))?),
         Role::Coordinator => Occupant::Coordinator { stopped: false },
     };
@@ -99,13 +99,13 @@ pub async fn run(options: Options) -> Result<(), NotWatching> {
             }
             if !is_in && end == End::Unknown {
                 // This program runs only after `prepare`, so the machine may enter service.
-                is_in = hooks.release(Passage::In).await? == LifeCycle::Behind;
+                is_in = hooks.release(Transition::In).await? == LifeCycle::Behind;
             }
             if end != End::Unknown && !is_out {
                 if occupant.is_gone(end).await? {
-                    is_out = hooks.release(Passage::Out).await? != LifeCycle::Before;
+                    is_out = hooks.release(Transition::Out).await? != LifeCycle::Before;
                 } else {
-                    hooks.hold(Passage::Out).await?;
+                    hooks.hold(Transition::Out).await?;
                 }
             }
             anyhow::Ok(())

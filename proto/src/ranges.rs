@@ -19,7 +19,7 @@ pub const MAX_ARRAY_RANGES: usize = 10_000;
 pub const MAX_INDEX: u64 = (1 << 53) - 1;
 /// One request's budget for comparing ranges, in divisions: a few milliseconds. Consecutive ranges use almost none of
 /// the budget; a thousand interleaved ranges use all of it.
-const EFFORT: u64 = 1 << 19;
+const MAX_DIVISIONS: u64 = 1 << 19;
 /// The cost of intersecting two ranges with different steps, in divisions.
 const HARD: u64 = 32;
 /// The cost of storing one intersection of a selection and an array, in divisions.
@@ -117,7 +117,7 @@ pub struct Effort(u64);
 impl Effort {
     /// The full budget, shared by all ranges of one request.
     pub fn of_a_request() -> Self {
-        Self(EFFORT)
+        Self(MAX_DIVISIONS)
     }
 
     /// An unlimited budget, for ranges that were accepted earlier.
@@ -247,7 +247,7 @@ pub fn select(ranges: &[IndexRange], selection: &[IndexRange]) -> Result<Vec<Ord
     rows.dedup();
     // Applying a selection scans the whole span of each stepped range, so the sum of the spans is bounded.
     let spread: u64 = rows.iter().map(|row| row.last - row.first + 1).sum();
-    if spread > 4 * array.tasks + EFFORT {
+    if spread > 4 * array.tasks + MAX_DIVISIONS {
         return Err(Unselected::Entangled);
     }
     if !rows.is_empty() && first_repeated(&mut effort, [&runs[..], &rows[..]].concat())?.is_some() {

@@ -27,13 +27,13 @@ use crate::{
 /// Each task also waits this long: counting alone would be over before its leader could be killed.
 const PRETEND_WORK: &str = "0.3";
 /// More files than this would make the demonstration long, not better.
-const MOST_FILES: usize = 100;
+const MAX_FILES: usize = 100;
 /// Larger files are no text that somebody wrote.
-const MOST_BYTES: u64 = 1 << 20;
+const MAX_BYTES: u64 = 1 << 20;
 /// Words of the table that are shown.
-const SHOWN: usize = 10;
+const SHOWN_WORDS: usize = 10;
 /// No step of the demonstration takes this long.
-const PATIENCE: Duration = Duration::from_secs(120);
+const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Counts the words of one staged file, whatever its name was.
 const COUNT: &str = "sleep PRETEND; LC_ALL=C tr -cs 'A-Za-z' '\\n' < input.txt | LC_ALL=C tr 'A-Z' 'a-z' \
@@ -100,7 +100,7 @@ fn show(grid: &Grid, inputs: &[Input], expected: &Counts, old_leader: &str) -> a
     ])?;
     say("submit", &format!("job {counting}: {} tasks, each counts the words of one file", inputs.len()));
 
-    let done = grid.wait_for_progress(&counting, inputs.len() as u64 / 4, PATIENCE)?;
+    let done = grid.wait_for_progress(&counting, inputs.len() as u64 / 4, STEP_TIMEOUT)?;
     grid.dev(&["kill", "leader"])?;
     let killed = Instant::now();
     say("kill", &format!("{old_leader}, the leader, after {done} of {} tasks", inputs.len()));
@@ -128,7 +128,7 @@ fn show(grid: &Grid, inputs: &[Input], expected: &Counts, old_leader: &str) -> a
         bail!("the grid counted something else than was counted here: {difference}");
     }
     println!("\n   {:>7}  word", "count");
-    for line in text.lines().take(SHOWN) {
+    for line in text.lines().take(SHOWN_WORDS) {
         let (count, word) = line.split_once(' ').context("a line of the table has no count")?;
         println!("   {count:>7}  {word}");
     }
@@ -160,7 +160,7 @@ fn inputs(root: &Path, folder: Option<&Path>) -> anyhow::Result<Vec<Input>> {
     let mut inputs = Vec::new();
     for entry in places.iter().flat_map(|place| WalkDir::new(place).sort_by_file_name()) {
         let entry = entry.context("can't walk the folder")?;
-        let small = entry.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() <= MOST_BYTES);
+        let small = entry.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() <= MAX_BYTES);
         let path = entry.into_path();
         // Names go into a list of lines and into URLs, so files with unusual names are left out.
         let name = path.strip_prefix(&base).ok().and_then(Path::to_str).unwrap_or_default().to_owned();
@@ -169,7 +169,7 @@ fn inputs(root: &Path, folder: Option<&Path>) -> anyhow::Result<Vec<Input>> {
             inputs.push(Input { path, name });
         }
     }
-    inputs.truncate(MOST_FILES);
+    inputs.truncate(MAX_FILES);
     ensure!(inputs.len() >= 2, "there are no text files in {}", base.display());
     Ok(inputs)
 }

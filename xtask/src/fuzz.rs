@@ -22,9 +22,9 @@ const COVERAGE: [&str; 5] = [
     "-Cllvm-args=-sanitizer-coverage-trace-compares",
 ];
 /// The time limit of one input, in seconds.
-const SLOW: u32 = 5;
+const INPUT_TIMEOUT_S: u32 = 5;
 /// The memory limit, in MiB.
-const LARGE: u32 = 2048;
+const MAX_MEMORY_MIB: u32 = 2048;
 
 /// What to try.
 #[derive(clap::Args)]
@@ -101,7 +101,7 @@ fn try_one(
     let mut fuzzer = Command::new(program);
     fuzzer.env("FUZZ_TARGET", name).env("FUZZ_CORPUS", &corpus);
     fuzzer.arg(format!("-artifact_prefix={}/{name}-", found.display()));
-    fuzzer.args([format!("-timeout={SLOW}"), format!("-rss_limit_mb={LARGE}")]);
+    fuzzer.args([format!("-timeout={INPUT_TIMEOUT_S}"), format!("-rss_limit_mb={MAX_MEMORY_MIB}")]);
     match &options.repeat {
         Some(input) => fuzzer.arg(input),
         None => fuzzer.arg(format!("-max_total_time={}", (options.minutes * 60.0).ceil() as u64)).arg(&corpus),

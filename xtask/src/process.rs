@@ -18,7 +18,7 @@ use anyhow::{Context, bail};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 /// The polling interval.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The interval between progress lines of a build when cargo's bar is not shown.
 const PROGRESS: Duration = Duration::from_secs(30);
@@ -200,7 +200,7 @@ impl Group {
             if limit.is_some_and(|limit| start.elapsed() > limit) {
                 return Ok(None);
             }
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 }

@@ -28,7 +28,7 @@ use anyhow::{bail, ensure};
 
 use self::{
     steps::{SOAK, STEPS, Step},
-    surroundings::Surroundings,
+    surroundings::StepContext,
     tally::Tally,
 };
 use crate::{estimate, package, process::Interrupt, workspace::Workspace};
@@ -70,7 +70,7 @@ pub fn soak(
 pub fn day(workspace: &Workspace, interrupt: &Interrupt, tasks: u32) -> anyhow::Result<ExitCode> {
     workspace.build(package::programs(), interrupt)?;
     let logs = workspace.cache("day");
-    let surroundings = Surroundings { workspace, interrupt, step: "day", logs: &logs, filter: None, build: None };
+    let surroundings = StepContext { workspace, interrupt, step: "day", logs: &logs, filter: None, build: None };
     infrastructure::day(&surroundings, tasks)
 }
 

@@ -23,19 +23,19 @@ pub struct Finding {
     /// The rule as a sentence.
     pub rule: &'static str,
     /// The violations; empty if the rule holds.
-    pub broken: Vec<Broken>,
+    pub broken: Vec<Violation>,
 }
 
 /// A place where a rule is broken.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Broken {
+pub struct Violation {
     /// A file, with a line if there is one, or a crate.
     pub place: String,
     /// A description of the violation.
     pub problem: String,
 }
 
-impl fmt::Display for Broken {
+impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.place, self.problem)
     }

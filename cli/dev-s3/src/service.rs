@@ -31,7 +31,7 @@ use std::sync::Arc;
 
 use s3s::{S3, S3Error, S3ErrorCode, S3Request, S3Response, S3Result, dto::*};
 
-use crate::store::{Error, Key, Store, Unusable};
+use crate::store::{Error, Key, KeyError, Store};
 
 /// The operations that the endpoint has; all others are answered `NotImplemented`.
 pub struct Endpoint {
@@ -64,8 +64,8 @@ async fn blocking<T: Send + 'static>(call: impl FnOnce() -> Result<T, Error> + S
 /// has a zero byte, is refused as invalid.
 fn existing_key(key: &str) -> Result<Key, Error> {
     Key::parse(key).map_err(|unusable| match unusable {
-        Unusable::Dots(_) | Unusable::Zero => Error::Key(unusable),
-        Unusable::Slashes(_) | Unusable::Length => Error::NoSuchKey(key.to_owned()),
+        KeyError::Dots(_) | KeyError::Zero => Error::Key(unusable),
+        KeyError::Slashes(_) | KeyError::Length => Error::NoSuchKey(key.to_owned()),
     })
 }
 

@@ -33,7 +33,7 @@ use std::{
 use rustix::fs::{AtFlags, FlockOperation, Mode, OFlags, ResolveFlags};
 
 pub use error::Error;
-pub use key::{Key, Unusable};
+pub use key::{Key, KeyError};
 pub use listing::{Entry, Listing, Query};
 pub use objects::{Condition, Opened};
 pub use record::{Headers, Record};
@@ -49,7 +49,7 @@ const PRIVATE: &str = ".millgrid-s3";
 /// Keys and uploads share this many locks, by hash.
 const LOCKS: usize = 64;
 /// Paths are resolved beneath their bucket, and never through a link.
-const BENEATH: ResolveFlags = ResolveFlags::BENEATH.union(ResolveFlags::NO_SYMLINKS);
+const RESOLVE_IN_BUCKET: ResolveFlags = ResolveFlags::BENEATH.union(ResolveFlags::NO_SYMLINKS);
 
 /// A root folder that this process alone serves.
 pub struct Store {
@@ -216,7 +216,7 @@ fn is_bucket_name(name: &str) -> bool {
 
 fn open_folder(at: &OwnedFd, path: &str) -> rustix::io::Result<OwnedFd> {
     let flags = OFlags::DIRECTORY | OFlags::RDONLY | OFlags::CLOEXEC;
-    rustix::fs::openat2(at, path, flags, Mode::empty(), BENEATH)
+    rustix::fs::openat2(at, path, flags, Mode::empty(), RESOLVE_IN_BUCKET)
 }
 
 fn remove_empty_folders(folder: &Path) -> io::Result<()> {

@@ -15,13 +15,13 @@ use jsonwebtoken::{
 };
 use serde::Deserialize;
 
-use crate::proven::{Proven, Refused, refused};
+use crate::proven::{ProofError, Proven, refused};
 
 mod claims;
 mod signature;
 
 /// The largest id token that is read. Tokens with many groups have a few thousand bytes.
-pub const MOST_TOKEN_BYTES: usize = 16 << 10;
+pub const MAX_TOKEN_BYTES: usize = 16 << 10;
 
 /// The allowed clock skew, in seconds.
 const SKEW_S: u64 = 60;
@@ -53,7 +53,7 @@ impl Settings {
 /// Invalid settings.
 #[derive(Debug, thiserror::Error)]
 #[error("{problem}")]
-pub struct Unusable {
+pub struct SettingsError {
     /// The field of [`Settings`] at fault.
     pub field: &'static str,
     /// The problem with the field.
@@ -72,14 +72,14 @@ pub fn claimed_issuer(id_token: &str) -> Option<String> {
     struct Claimed {
         iss: String,
     }
-    let id_token = Some(id_token).filter(|text| text.len() <= MOST_TOKEN_BYTES)?;
+    let id_token = Some(id_token).filter(|text| text.len() <= MAX_TOKEN_BYTES)?;
     insecure_decode_claims::<Claimed>(id_token).ok().map(|claims| claims.iss)
 }
 
 impl Settings {
     /// Refuses settings that would admit no caller, or every caller.
-    pub fn check(&self) -> Result<(), Unusable> {
-        let unusable = |field, problem: &str| Err(Unusable { field, problem: problem.to_owned() });
+    pub fn check(&self) -> Result<(), SettingsError> {
+        let unusable = |field, problem: &str| Err(SettingsError { field, problem: problem.to_owned() });
         let plain = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '-';
         if !(1..=16).contains(&self.alias.len()) || !self.alias.chars().all(plain) {
             return unusable("alias", "it has to be 1 to 16 lower case letters, digits and `-`");
@@ -97,10 +97,10 @@ impl Settings {
     }
 
     /// The header of a token, which names the key to check it with. Its algorithm is one of those allowed.
-    pub fn read_header(&self, id_token: &str) -> Result<Header, Refused> {
+    pub fn read_header(&self, id_token: &str) -> Result<Header, ProofError> {
         signature::install();
-        if id_token.len() > MOST_TOKEN_BYTES {
-            let message = format!("the id token has {} bytes: at most {MOST_TOKEN_BYTES} are read", id_token.len());
+        if id_token.len() > MAX_TOKEN_BYTES {
+            let message = format!("the id token has {} bytes: at most {MAX_TOKEN_BYTES} are read", id_token.len());
             return Err(refused(message, "have the provider leave out claims that the grid doesn't need"));
         }
         let header = decode_header(id_token).map_err(|error| self.not_good(error.kind()))?;
@@ -111,7 +111,7 @@ impl Settings {
     }
 
     /// The token's identity, if one of `keys` signed it. `binding` is the nonce that a person's token must have.
-    pub fn verify(&self, id_token: &str, keys: &[DecodingKey], binding: &str) -> Result<Proven, Refused> {
+    pub fn verify(&self, id_token: &str, keys: &[DecodingKey], binding: &str) -> Result<Proven, ProofError> {
         let mut validation = Validation::new(self.read_header(id_token)?.alg);
         validation.leeway = SKEW_S;
         validation.validate_nbf = true;
@@ -128,7 +128,7 @@ impl Settings {
         Err(self.not_good(&ErrorKind::InvalidSignature))
     }
 
-    fn not_good(&self, problem: &ErrorKind) -> Refused {
+    fn not_good(&self, problem: &ErrorKind) -> ProofError {
         let again = "get a new one, and check that the clocks of provider and coordinators are within a minute";
         match problem {
             ErrorKind::ExpiredSignature => refused("the id token has expired", again),

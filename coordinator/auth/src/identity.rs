@@ -11,7 +11,7 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate, X509Name};
 /// The prefix of a serial number in the list of revocations.
 const SERIAL: &str = "serial:";
 /// The limit of a certificate's common name.
-pub(crate) const MOST_NAME_BYTES: usize = 128;
+pub(crate) const MAX_NAME_BYTES: usize = 128;
 
 /// A role and a name, from a certificate that the grid's authority signed.
 #[derive(Debug, Clone, PartialEq)]
@@ -71,7 +71,7 @@ impl Identity {
 
 /// The reason why a connection has no valid identity.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Unidentified {
+pub enum IdentityError {
     /// The connection has no client certificate.
     #[error("no client certificate")]
     None,
@@ -93,32 +93,32 @@ pub enum Unidentified {
     #[error("this certificate was revoked")]
     Revoked,
     /// The common name is missing or invalid.
-    #[error("the certificate's common name isn't 1 to {MOST_NAME_BYTES} printable characters")]
+    #[error("the certificate's common name isn't 1 to {MAX_NAME_BYTES} printable characters")]
     Name,
 }
 
 /// Reads the identity that a verified certificate (DER) gives.
-pub fn identify(certificate: Option<&[u8]>) -> Result<Identity, Unidentified> {
-    let certificate = certificate.ok_or(Unidentified::None)?;
-    let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| Unidentified::Malformed)?;
+pub fn identify(certificate: Option<&[u8]>) -> Result<Identity, IdentityError> {
+    let certificate = certificate.ok_or(IdentityError::None)?;
+    let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| IdentityError::Malformed)?;
     let subject = parsed.subject();
     if only(subject, X509Name::iter_organization) != Some(grant::ORGANIZATION) {
-        return Err(Unidentified::Organization);
+        return Err(IdentityError::Organization);
     }
     let role = match only(subject, X509Name::iter_organizational_unit) {
         Some("coordinator") => Role::Coordinator,
         Some("worker") => Role::Worker,
         Some("client") => Role::Client,
-        _ => return Err(Unidentified::Role),
+        _ => return Err(IdentityError::Role),
     };
-    let name = only(subject, X509Name::iter_common_name).ok_or(Unidentified::Name)?;
-    if !(1..=MOST_NAME_BYTES).contains(&name.len()) || name.chars().any(char::is_control) {
-        return Err(Unidentified::Name);
+    let name = only(subject, X509Name::iter_common_name).ok_or(IdentityError::Name)?;
+    if !(1..=MAX_NAME_BYTES).contains(&name.len()) || name.chars().any(char::is_control) {
+        return Err(IdentityError::Name);
     }
     let grant = grant_of(&parsed)?;
     // An issuer, whose certificates have a grant, makes no coordinator.
     if grant.is_some() && role == Role::Coordinator {
-        return Err(Unidentified::Role);
+        return Err(IdentityError::Role);
     }
     Ok(Identity {
         role,
@@ -135,18 +135,18 @@ pub fn identify(certificate: Option<&[u8]>) -> Result<Identity, Unidentified> {
 /// certificate leads to a root by way of the given authorities alone: a caller may show any number of unrelated ones.
 ///
 /// A root signs anything, an issuer signs callers with a grant, and a renewer signs the coordinator of its own name.
-pub fn identify_chain<C: AsRef<[u8]>>(chain: &[C], verifies: impl Fn(&[C]) -> bool) -> Result<Identity, Unidentified> {
-    let (holder, authorities) = chain.split_first().ok_or(Unidentified::None)?;
+pub fn identify_chain<C: AsRef<[u8]>>(chain: &[C], verifies: impl Fn(&[C]) -> bool) -> Result<Identity, IdentityError> {
+    let (holder, authorities) = chain.split_first().ok_or(IdentityError::None)?;
     let mut identity = identify(Some(holder.as_ref()))?;
     let mut renewer = None;
     for der in authorities {
-        let (_, authority) = X509Certificate::from_der(der.as_ref()).map_err(|_| Unidentified::Malformed)?;
+        let (_, authority) = X509Certificate::from_der(der.as_ref()).map_err(|_| IdentityError::Malformed)?;
         identity.serials.push(format!("{:x}", authority.serial));
         match renewed_by(&authority) {
             Some(name) if identity.role == Role::Coordinator && name == identity.name => {
                 renewer = Some((der, authority.validity().not_after.timestamp()));
             }
-            Some(_) => return Err(Unidentified::Grounds),
+            Some(_) => return Err(IdentityError::Grounds),
             None => {}
         }
     }
@@ -154,7 +154,7 @@ pub fn identify_chain<C: AsRef<[u8]>>(chain: &[C], verifies: impl Fn(&[C]) -> bo
         // The renewer's expiry counts: one process holds both keys, and an earlier end would disturb replication.
         Some((der, expires_s)) if verifies(std::slice::from_ref(der)) => Ok(Identity { expires_s, ..identity }),
         None if identity.grant.is_some() || verifies(&[]) => Ok(identity),
-        _ => Err(Unidentified::Grounds),
+        _ => Err(IdentityError::Grounds),
     }
 }
 
@@ -165,16 +165,16 @@ pub fn renewed_by<'a>(authority: &'a X509Certificate<'a>) -> Option<&'a str> {
 }
 
 /// The grant in a certificate, if it has one.
-fn grant_of(certificate: &X509Certificate) -> Result<Option<Grant>, Unidentified> {
-    let names = certificate.subject_alternative_name().map_err(|_| Unidentified::Malformed)?;
+fn grant_of(certificate: &X509Certificate) -> Result<Option<Grant>, IdentityError> {
+    let names = certificate.subject_alternative_name().map_err(|_| IdentityError::Malformed)?;
     let mut uris = names.iter().flat_map(|names| &names.value.general_names).filter_map(|name| match name {
         GeneralName::URI(uri) if grant::is_one(uri) => Some(*uri),
         _ => None,
     });
     match (uris.next(), uris.next()) {
         (None, _) => Ok(None),
-        (Some(uri), None) => grant::from_uri(uri).map(Some).ok_or(Unidentified::Grounds),
-        (Some(_), Some(_)) => Err(Unidentified::Grounds),
+        (Some(uri), None) => grant::from_uri(uri).map(Some).ok_or(IdentityError::Grounds),
+        (Some(_), Some(_)) => Err(IdentityError::Grounds),
     }
 }
 

@@ -22,7 +22,7 @@ pub struct Proven {
 /// The refusal of a proof.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub struct Refused {
+pub struct ProofError {
     /// The problem, in lower case and without a full stop.
     pub message: String,
     /// Advice on what to do; empty if there is none.
@@ -32,6 +32,6 @@ pub struct Refused {
 }
 
 /// A refusal that another try would not change.
-pub fn refused(message: impl Into<String>, hint: impl Into<String>) -> Refused {
-    Refused { message: message.into(), hint: hint.into(), passing: false }
+pub fn refused(message: impl Into<String>, hint: impl Into<String>) -> ProofError {
+    ProofError { message: message.into(), hint: hint.into(), passing: false }
 }

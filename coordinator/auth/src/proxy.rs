@@ -10,7 +10,7 @@ pub const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
 /// Bytes of the fixed part: signature, command, family, and the length of the rest.
 pub const FIXED_BYTES: usize = 16;
 /// Bytes of the rest, at most: two addresses, and extensions, which are skipped.
-pub const MOST_BYTES: usize = 1_024;
+pub const MAX_BYTES: usize = 1_024;
 
 const LOCAL: u8 = 0x20;
 const PROXY: u8 = 0x21;
@@ -21,39 +21,39 @@ const TCP_6: u8 = 0x21;
 /// The error for a malformed header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the header of the PROXY protocol has a wrong {0}")]
-pub struct Malformed(&'static str);
+pub struct ProxyHeaderError(&'static str);
 
 /// The fixed part of a header.
 #[derive(Debug)]
 pub struct Header {
     family: u8,
-    /// Bytes that follow the fixed part; at most [`MOST_BYTES`].
+    /// Bytes that follow the fixed part; at most [`MAX_BYTES`].
     pub rest_bytes: usize,
 }
 
 impl Header {
     /// Reads the fixed part.
-    pub fn read(fixed: &[u8; FIXED_BYTES]) -> Result<Self, Malformed> {
+    pub fn read(fixed: &[u8; FIXED_BYTES]) -> Result<Self, ProxyHeaderError> {
         let [signature @ .., command, family, high, low] = *fixed;
         let rest_bytes = usize::from(u16::from_be_bytes([high, low]));
         match command {
-            _ if signature != SIGNATURE => Err(Malformed("signature")),
-            _ if rest_bytes > MOST_BYTES => Err(Malformed("length")),
+            _ if signature != SIGNATURE => Err(ProxyHeaderError("signature")),
+            _ if rest_bytes > MAX_BYTES => Err(ProxyHeaderError("length")),
             LOCAL => Ok(Self { family: UNSPECIFIED, rest_bytes }),
             PROXY => Ok(Self { family, rest_bytes }),
-            _ => Err(Malformed("version or command")),
+            _ => Err(ProxyHeaderError("version or command")),
         }
     }
 
     /// The caller that the rest names; none if the connection is the balancer's own, as a health check is.
-    pub fn caller(&self, rest: &[u8]) -> Result<Option<SocketAddr>, Malformed> {
+    pub fn caller(&self, rest: &[u8]) -> Result<Option<SocketAddr>, ProxyHeaderError> {
         let caller = match self.family {
             UNSPECIFIED => return Ok(None),
             TCP_4 => source::<4>(rest),
             TCP_6 => source::<16>(rest),
-            _ => return Err(Malformed("family")),
+            _ => return Err(ProxyHeaderError("family")),
         };
-        caller.map(Some).ok_or(Malformed("length"))
+        caller.map(Some).ok_or(ProxyHeaderError("length"))
     }
 }
 
@@ -96,7 +96,7 @@ mod tests {
     fn check(command: u8, family: u8, rest: &[u8], expected: Result<Option<&str>, &'static str>) {
         let fixed = [&SIGNATURE[..], &[command, family], &(rest.len() as u16).to_be_bytes()].concat();
         let caller = Header::read(&fixed.try_into().unwrap()).and_then(|header| header.caller(rest));
-        assert_eq!(caller, expected.map(|text| text.map(|text| text.parse().unwrap())).map_err(Malformed));
+        assert_eq!(caller, expected.map(|text| text.map(|text| text.parse().unwrap())).map_err(ProxyHeaderError));
     }
 
     #[test]
@@ -106,10 +106,10 @@ mod tests {
         check(PROXY, TCP_6, &[&[0xfd][..], &[0; 32], &[9, 0, 1]].concat(), Ok(Some("[fd00::]:9")));
         check(LOCAL, TCP_4, &four, Ok(None));
         check(PROXY, TCP_4, &four[..11], Err("length"));
-        check(PROXY, TCP_4, &[0; MOST_BYTES + 1], Err("length"));
+        check(PROXY, TCP_4, &[0; MAX_BYTES + 1], Err("length"));
         check(PROXY, 0x12, &four, Err("family"));
         check(0x11, TCP_4, &four, Err("version or command"));
-        assert_eq!(Header::read(b"PROXY TCP4 1.2.3").unwrap_err(), Malformed("signature"));
+        assert_eq!(Header::read(b"PROXY TCP4 1.2.3").unwrap_err(), ProxyHeaderError("signature"));
     }
 
     #[test]

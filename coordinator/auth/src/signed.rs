@@ -4,14 +4,14 @@ use std::time::{Duration, SystemTime};
 
 use proto::v1::issue_certificate_request::AwsProof;
 
-use crate::proven::{Refused, refused};
+use crate::proven::{ProofError, refused};
 
 /// The allowed skew between the caller's clock and ours, in either direction: as much as AWS allows.
-const MOST_AGE: Duration = Duration::from_secs(5 * 60);
+const MAX_AGE: Duration = Duration::from_secs(5 * 60);
 /// Bytes of a session token, at most. AWS names no limit; today's tokens have about 1,500 bytes.
-const MOST_TOKEN: usize = 8 << 10;
+const MAX_TOKEN_BYTES: usize = 8 << 10;
 /// Longest access key id (docs.aws.amazon.com/STS/latest/APIReference/API_Credentials.html).
-const MOST_KEY: usize = 128;
+const MAX_KEY_BYTES: usize = 128;
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 
 /// A signature and the values needed to check it. The values are validated, so none can inject a header.
@@ -29,17 +29,17 @@ pub struct Signed {
 impl Signed {
     /// Takes `proof` apart if it was signed for AWS STS in `region`, with every header that the request will have, and
     /// not long before `now`.
-    pub fn read(proof: &AwsProof, region: &str, now: SystemTime) -> Result<Self, Refused> {
+    pub fn read(proof: &AwsProof, region: &str, now: SystemTime) -> Result<Self, ProofError> {
         let time = time(&proof.date).ok_or_else(|| unusable("its date isn't one like 20261220T120000Z"))?;
         let apart = now.duration_since(time).unwrap_or_else(|ahead| ahead.duration());
-        if apart > MOST_AGE {
+        if apart > MAX_AGE {
             return Err(refused(
                 format!("the AWS proof is dated {}, but the coordinator's time is {}", said(time), said(now)),
                 "sign a new one, and set the clocks if it happens again",
             ));
         }
         let token = &proof.session_token;
-        if token.len() > MOST_TOKEN || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+        if token.len() > MAX_TOKEN_BYTES || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(unusable("its session token isn't one"));
         }
         let (algorithm, fields) = proof.authorization.split_once(' ').unwrap_or_default();
@@ -50,7 +50,7 @@ impl Signed {
         let (headers, fields) = field(fields, "SignedHeaders=")?;
         let (signature, rest) = field(fields, "Signature=")?;
         let (key, scope) = credential.split_once('/').unwrap_or_default();
-        if !(1..=MOST_KEY).contains(&key.len()) || !key.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+        if !(1..=MAX_KEY_BYTES).contains(&key.len()) || !key.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
             return Err(unusable("the id of its key isn't one"));
         }
         let expected = format!("{}/{region}/sts/aws4_request", &proof.date[..8]);
@@ -86,7 +86,7 @@ fn headers_of(token: &str) -> &'static str {
 }
 
 /// The value of the field that comes next, and the fields after it.
-fn field<'a>(fields: &'a str, name: &str) -> Result<(&'a str, &'a str), Refused> {
+fn field<'a>(fields: &'a str, name: &str) -> Result<(&'a str, &'a str), ProofError> {
     let rest = fields.strip_prefix(name).ok_or_else(|| unusable(&format!("`{name}` is missing where it belongs")))?;
     Ok(rest.split_once(", ").unwrap_or((rest, "")))
 }
@@ -109,7 +109,7 @@ fn said(time: SystemTime) -> humantime::Rfc3339Timestamp {
     humantime::format_rfc3339_seconds(time)
 }
 
-fn unusable(problem: &str) -> Refused {
+fn unusable(problem: &str) -> ProofError {
     refused(
         format!("the AWS proof can't be used: {problem}"),
         "sign a `GetCallerIdentity` request as this grid's clients do",

@@ -15,7 +15,7 @@ use crate::{limits, messages::CallId, refusal};
 
 /// The origin of a call: its caller, and the id that its answer is sent to.
 #[derive(Debug)]
-pub(crate) struct Asker {
+pub(crate) struct CallOrigin {
     pub call: CallId,
     pub caller: Caller,
     /// The task that makes the call, in its owner's name.
@@ -68,7 +68,7 @@ impl Calls {
             Some((name, count)) => (name.clone(), *count),
             None => (caller.into(), 0),
         };
-        let share = share(limits::OPEN_CALLS, self.open.len() - count);
+        let share = share(limits::MAX_OPEN_CALLS, self.open.len() - count);
         if count >= share {
             let message = format!("`{caller}` has {count} open calls, and the current limit is {share}");
             let hint = "close some; one watch can cover many jobs, by ID or by label";
@@ -124,8 +124,8 @@ mod tests {
             }
             next - first
         };
-        assert_eq!(fill(&mut calls, "eve"), limits::OPEN_CALLS as u64 / 2);
-        assert_eq!(fill(&mut calls, "bob"), limits::OPEN_CALLS as u64 / 4);
+        assert_eq!(fill(&mut calls, "eve"), limits::MAX_OPEN_CALLS as u64 / 2);
+        assert_eq!(fill(&mut calls, "bob"), limits::MAX_OPEN_CALLS as u64 / 4);
         assert!(calls.remove(CallId(0)) && !calls.remove(CallId(0)));
         assert_eq!((fill(&mut calls, "eve"), calls.take(CallId(u64::MAX), "ann").is_ok()), (0, true));
         calls.all().into_iter().for_each(|call| assert!(calls.remove(call)));

@@ -27,24 +27,24 @@ use crate::{
     auth::audit,
     history::History,
     jobs::{
-        answers::Answers,
+        answers::AnswerCache,
         inputs::Inputs,
         insights,
         logs::Logs,
-        outbox::Sent,
+        outbox::OutboxCursor,
         progress::Progress,
-        rate_limit::Paces,
+        rate_limit::SubmitRateLimiter,
         streams::{self, Streams},
     },
     limits,
     messages::{CallId, Effect, Input, Metrics},
     observer::{Observer, Work},
     pools::Pools,
-    raft::{consistency::Marks, proposals::Waiter, reads::Reader, snapshots::Snapshots},
+    raft::{consistency::ConsistencyChecker, proposals::Waiter, reads::Reader, snapshots::Snapshots},
     refusal,
     schedules::Schedules,
     settings::Settings,
-    summary::Reading,
+    summary::GridReading,
     watches::Watches,
     workers::{
         execs::Execs,
@@ -59,26 +59,26 @@ use crate::{
 pub struct Core {
     context: Context,
     /// Calls that wait for a newly elected leader to apply the first entry of its term.
-    parked: VecDeque<(CallId, Arrived)>,
+    parked: VecDeque<(CallId, IncomingRequest)>,
     write_gate: WriteGate,
     sessions: Sessions,
     watches: Watches,
-    answers: Answers,
+    answers: AnswerCache,
     logs: Logs,
     inputs: Inputs,
     execs: Execs,
     progress: Progress,
     streams: Streams,
-    paces: Paces,
+    paces: SubmitRateLimiter,
     pools: Pools,
     schedules: Schedules,
     specs: Specs,
     planning: Planning,
-    marks: Marks,
+    marks: ConsistencyChecker,
     history: History,
-    sent: Sent,
+    sent: OutboxCursor,
     snapshots: Snapshots,
-    tick_flying: bool,
+    tick_in_flight: bool,
     /// After a dropped proposal, no tick is proposed before this local time.
     tick_not_before_ms: u64,
     stored_snapshots: u64,
@@ -86,7 +86,7 @@ pub struct Core {
 
 /// A new call, or a further message on an open stream.
 #[derive(Debug)]
-enum Arrived {
+enum IncomingRequest {
     Call(Caller, Request),
     Worker(WorkerMessage),
     Stream(StreamJobsRequest),
@@ -132,21 +132,21 @@ impl Core {
             write_gate: WriteGate::default(),
             sessions: Sessions::default(),
             watches: Watches::beginning(index),
-            answers: Answers::default(),
+            answers: AnswerCache::default(),
             logs: Logs::default(),
             inputs: Inputs::default(),
             execs: Execs::default(),
             progress: Progress::default(),
             streams: Streams::default(),
-            paces: Paces::default(),
+            paces: SubmitRateLimiter::default(),
             pools: Pools::default(),
             specs: Specs::default(),
             planning: Planning::default(),
-            marks: Marks::default(),
+            marks: ConsistencyChecker::default(),
             history: History::default(),
-            sent: Sent::default(),
+            sent: OutboxCursor::default(),
             snapshots: Snapshots::default(),
-            tick_flying: false,
+            tick_in_flight: false,
             tick_not_before_ms: 0,
             stored_snapshots: 0,
         };
@@ -194,7 +194,7 @@ impl Core {
     }
 
     /// The grid's present load, for the time series. Only a leader knows all of it.
-    pub fn reading(&self) -> Reading {
+    pub fn reading(&self) -> GridReading {
         insights::reading(&self.context, self.pools.needs())
     }
 
@@ -219,11 +219,11 @@ impl Core {
             Input::ReadLost { context } => self.context.read_lost(context),
             Input::Dropped { sequence } => self.dropped(sequence),
             Input::Open { call, caller, request } => match self.context.open(call, &caller, &request) {
-                Ok(()) => self.arrived(call, Arrived::Call(caller, request)),
+                Ok(()) => self.arrived(call, IncomingRequest::Call(caller, request)),
                 Err(refused) => self.context.emit(Effect::Finish { call, result: Err(refused) }),
             },
-            Input::Worker { call, message } => self.arrived(call, Arrived::Worker(message)),
-            Input::Stream { call, message } => self.arrived(call, Arrived::Stream(message)),
+            Input::Worker { call, message } => self.arrived(call, IncomingRequest::Worker(message)),
+            Input::Stream { call, message } => self.arrived(call, IncomingRequest::Stream(message)),
             Input::Taken { call, count } => {
                 self.watches.taken(call, count, self.context.now_ms());
                 self.logs.taken(call, count, self.context.now_ms());
@@ -326,7 +326,7 @@ impl Core {
         }
         self.context.emit(Effect::Applied { index });
         if matches!(self.context.leadership(), Leadership::Elected { term: elected } if elected == term) {
-            self.take_office(term);
+            self.start_leading(term);
         }
     }
 
@@ -340,7 +340,7 @@ impl Core {
         self.history.store_segments(&mut self.context, &applied.events);
         self.watches.note(index, &applied.events, self.context.state(), self.context.now_ms());
         if self.leads() {
-            self.tell_workers(index, &applied.events);
+            self.notify_workers(index, &applied.events);
             self.logs.wake(&applied.events);
             self.inputs.end(&mut self.context, &applied.events);
             self.progress.forget(self.context.state(), &applied.events);
@@ -356,7 +356,7 @@ impl Core {
             self.marks.note(self.context.state(), whole);
         }
         if entry.proposer == self.context.settings().proposer {
-            self.tick_flying = false;
+            self.tick_in_flight = false;
             self.marks.landed();
             self.settle(entry.sequence, applied);
         }
@@ -367,7 +367,7 @@ impl Core {
     }
 
     /// Sends an entry's instructions to workers, and notifies the workers whose sessions it ended.
-    fn tell_workers(&mut self, index: u64, events: &[Event]) {
+    fn notify_workers(&mut self, index: u64, events: &[Event]) {
         for event in events {
             match event {
                 Event::SessionOpened { session, .. } => self.sessions.began(*session, self.context.now_ms()),
@@ -422,7 +422,7 @@ impl Core {
             Waiter::Resume(call) => {
                 if let Some(back) = self.sessions.resumed(&mut self.context, call) {
                     self.logs.ask_again(back.session);
-                    let sheet = InstructionBatch::anew(self.context.state(), &back);
+                    let sheet = InstructionBatch::for_resumed_session(self.context.state(), &back);
                     self.instruct(back.session, self.context.state().applied_index(), &sheet);
                 }
             }
@@ -468,7 +468,7 @@ impl Core {
     }
 
     fn dropped(&mut self, sequence: u64) {
-        self.tick_flying = false;
+        self.tick_in_flight = false;
         self.marks.landed();
         self.tick_not_before_ms = self.context.now_ms() + limits::DROPPED_PAUSE_MS;
         for waiter in self.context.dropped(sequence) {
@@ -501,14 +501,14 @@ impl Core {
     }
 
     /// Starts to lead once the term's first entry is applied: log time advances again, and calls are served.
-    fn take_office(&mut self, term: u64) {
-        self.context.take_office(term);
+    fn start_leading(&mut self, term: u64) {
+        self.context.start_leading(term);
         self.sessions = Sessions::of_new_leader(self.context.state(), self.context.now_ms(), self.context.settings());
-        self.planning.begin_anew();
-        self.pools.take_office(term);
-        self.tick_flying = false;
-        self.marks.take_office();
-        self.history.take_office();
+        self.planning.schedule_reset();
+        self.pools.start_leading(term);
+        self.tick_in_flight = false;
+        self.marks.start_leading();
+        self.history.start_leading();
         for (call, parked) in std::mem::take(&mut self.parked) {
             self.take_in(call, parked);
             self.forget_ended();
@@ -536,12 +536,12 @@ impl Core {
         self.progress = Progress::default();
         self.pools = Pools::default();
         self.schedules.resign();
-        self.planning.begin_anew();
+        self.planning.schedule_reset();
     }
 
-    fn arrived(&mut self, call: CallId, arrived: Arrived) {
+    fn arrived(&mut self, call: CallId, arrived: IncomingRequest) {
         match (self.context.leadership(), arrived) {
-            (Leadership::Following, Arrived::Call(caller, request)) => {
+            (Leadership::Following, IncomingRequest::Call(caller, request)) => {
                 self.parts().arrived_at_follower(call, caller, request)
             }
             // Messages of streams are void here: the streams ended with this coordinator's leadership.
@@ -551,16 +551,16 @@ impl Core {
         }
     }
 
-    fn take_in(&mut self, call: CallId, arrived: Arrived) {
+    fn take_in(&mut self, call: CallId, arrived: IncomingRequest) {
         self.context.begin(Work::Call(call));
         match arrived {
-            Arrived::Call(caller, request) => {
+            IncomingRequest::Call(caller, request) => {
                 if self.write_gate.admit(&mut self.context, call, &request) {
                     self.parts().open(call, caller, request);
                 }
             }
-            Arrived::Worker(message) => self.worker_message(call, message),
-            Arrived::Stream(message) => {
+            IncomingRequest::Worker(message) => self.worker_message(call, message),
+            IncomingRequest::Stream(message) => {
                 self.streams.message(&mut self.context, &self.marks, &mut self.paces, call, message)
             }
         }
@@ -603,8 +603,8 @@ impl Core {
         }
     }
 
-    fn park(&mut self, call: CallId, parked: Arrived) {
-        if self.parked.len() < limits::PARKED_CALLS {
+    fn park(&mut self, call: CallId, parked: IncomingRequest) {
+        if self.parked.len() < limits::MAX_PARKED_CALLS {
             self.parked.push_back((call, parked));
         } else {
             self.parked.retain(|(parked, _)| *parked != call);
@@ -643,7 +643,7 @@ impl Core {
     }
 
     fn plan(&mut self) {
-        if self.sessions.take_newly_heard() {
+        if self.sessions.take_newly_eligible() {
             self.planning.state_changed();
         }
         self.planning.plan(&mut self.context, self.sessions.heard(), self.sessions.caches());
@@ -651,8 +651,8 @@ impl Core {
 
     fn fire_timers(&mut self) {
         let due = self.context.state().next_timer_ms().is_some_and(|timer| timer <= self.context.log_ms());
-        if due && !self.tick_flying && self.context.now_ms() >= self.tick_not_before_ms {
-            self.tick_flying = true;
+        if due && !self.tick_in_flight && self.context.now_ms() >= self.tick_not_before_ms {
+            self.tick_in_flight = true;
             self.context.propose_urgent(Command::Tick(Tick {}), Waiter::Nobody);
         }
     }

@@ -18,9 +18,9 @@ use proto::{
 };
 use scheduler::{Archive, Detail, Event, Outcome, Segment, State};
 
-use self::held::Held;
+use self::held::SegmentSet;
 use crate::{
-    calls::Asker,
+    calls::CallOrigin,
     core::context::Context,
     limits,
     messages::{CallId, Effect},
@@ -35,9 +35,9 @@ const PAGE: u64 = 0;
 #[derive(Debug, Default)]
 pub(crate) struct History {
     /// The segments on this member's disk.
-    held: Held,
+    held: SegmentSet,
     /// The segments that were cut here and are not on the disk yet.
-    unstored: Held,
+    unstored: SegmentSet,
     /// The surroundings have been told which segments there are.
     kept: bool,
     last_ticket: u64,
@@ -47,7 +47,7 @@ pub(crate) struct History {
     /// The bytes of the segments behind the calls that have loaded more than a page needs.
     large: BTreeMap<CallId, u64>,
     /// Leader only: an upkeep command is in flight.
-    flying: bool,
+    in_flight: bool,
     not_before_ms: u64,
     /// The local time at which a cut became due. The cut is delayed to batch more jobs.
     due_since_ms: Option<u64>,
@@ -74,7 +74,7 @@ struct Read {
 /// The work to resume once the segments are read.
 #[derive(Debug)]
 pub(crate) enum Purpose {
-    Query(Asker, Asked),
+    Query(CallOrigin, Asked),
     Write(Waiter, Outcome),
     /// An open watch or log read is fed again.
     Feed,
@@ -115,11 +115,11 @@ impl History {
     /// Handles a replaced state. The record of the segments on this disk stays valid.
     pub(crate) fn restored(&mut self) {
         self.kept = false;
-        self.unstored = Held::default();
+        self.unstored = SegmentSet::default();
     }
 
-    pub(crate) fn take_office(&mut self) {
-        self.flying = false;
+    pub(crate) fn start_leading(&mut self) {
+        self.in_flight = false;
         self.due_since_ms = None;
     }
 
@@ -178,11 +178,11 @@ impl History {
 
     /// Leader only: raises the rules version, sets the memory limit, or settles or cuts segments, one command at a time.
     pub(crate) fn tick(&mut self, context: &mut Context) {
-        if self.flying || context.now_ms() < self.not_before_ms {
+        if self.in_flight || context.now_ms() < self.not_before_ms {
             return;
         }
         let Some(command) = self.upkeep(context) else { return };
-        self.flying = true;
+        self.in_flight = true;
         context.propose_urgent(command, Waiter::Upkeep);
     }
 
@@ -203,7 +203,7 @@ impl History {
         }
         let cut = || proto::internal::Command { command: Some(Command::CutSegment(CutSegment {})) };
         let unsettled = context.state().segments().len() as u32 - settled;
-        if unsettled >= limits::UNSETTLED_SEGMENTS
+        if unsettled >= limits::MAX_UNSETTLED_SEGMENTS
             || !context.state().is_history_due(context.log_ms(), context.wall_ms())
             // Older rules know no history.
             || context.state().check_command(&cut()).is_err()
@@ -219,7 +219,7 @@ impl History {
 
     /// Notes that the upkeep command was applied or dropped.
     pub(crate) fn upkeep_ended(&mut self, now_ms: u64, dropped: bool) {
-        self.flying = false;
+        self.in_flight = false;
         if dropped {
             self.not_before_ms = now_ms + limits::DROPPED_PAUSE_MS;
         } else {
@@ -327,13 +327,13 @@ impl History {
     fn ask_for(&mut self, context: &mut Context, segments: Vec<u32>, read: Read) {
         let caller = context.calls().caller(read.call);
         let same = self.reads.values().filter(|other| context.calls().caller(other.call) == caller);
-        if same.count() >= limits::HISTORY_READS {
+        if same.count() >= limits::MAX_HISTORY_READS {
             return context.finish(read.call, Err(refusal::overloaded("reads of the history")));
         }
         let known = context.state().segments();
         let segment = |number: u32| Some((number, known.get(number as usize - 1)?.clone()));
         let segments: Vec<(u32, Segment)> = segments.into_iter().filter_map(segment).collect();
-        if segments.len() > limits::SEGMENTS_PER_PAGE {
+        if segments.len() > limits::MAX_SEGMENTS_PER_PAGE {
             // One read may take any size, or a large array could never be shown.
             self.large.retain(|call, _| *call != read.call && context.calls().contains(*call));
             let bytes = segments.iter().map(|(_, segment)| u64::from(segment.bytes)).sum();
@@ -367,7 +367,7 @@ impl History {
 
     /// Loads the jobs of a read from the archives and keeps them for its call.
     fn bring(&mut self, state: &State, read: &Read, archives: &[Arc<Archive>]) -> Result<(), Refusal> {
-        let unreadable = |error: scheduler::Malformed| unavailable(&error.to_string());
+        let unreadable = |error: scheduler::SnapshotError| unavailable(&error.to_string());
         let moved = self.moved.entry(read.call).or_default();
         if read.jobs.is_empty() {
             moved.insert(PAGE, state.with_archives(archives, read.detail).map_err(unreadable)?);
@@ -390,16 +390,16 @@ impl History {
     pub(crate) fn fetch_page(
         &mut self,
         context: &mut Context,
-        Asker { call, caller, .. }: &Asker,
+        CallOrigin { call, caller, .. }: &CallOrigin,
         missing: u64,
         request: &v1::ListJobsRequest,
     ) -> bool {
         if self.moved(*call, PAGE).is_some() {
             return false;
         }
-        let segments = context.state().segments_below(missing, limits::SEGMENTS_PER_PAGE).into_iter().collect();
+        let segments = context.state().segments_below(missing, limits::MAX_SEGMENTS_PER_PAGE).into_iter().collect();
         let purpose = Purpose::Query(
-            Asker { call: *call, caller: caller.clone(), parent: None },
+            CallOrigin { call: *call, caller: caller.clone(), parent: None },
             Asked::ListJobs(request.clone()),
         );
         self.ask_for(context, segments, Read { call: *call, jobs: Vec::new(), detail: Detail::Record, purpose });

@@ -40,4 +40,4 @@ pub use jobs::archives::is_pinned as is_archive_pinned;
 pub use messages::{Audited, CallId, Effect, FailedAttempts, Input, Metrics, ScheduleMetrics};
 pub use observer::Work;
 pub use settings::Settings;
-pub use summary::{Question, Reading, Summary};
+pub use summary::{GridReading, Question, Summary};

@@ -15,7 +15,7 @@ use self::{
     fleet::{FleetDone, FleetTask},
     launches::Launches,
     orders::Orders,
-    status::Look,
+    status::PoolEvaluation,
 };
 use crate::{core::context::Context, raft::proposals::Waiter};
 
@@ -34,15 +34,15 @@ mod wake;
 pub(crate) use self::{demand::Needs, explain::explain};
 
 /// Interval between evaluations of all pools.
-const LOOK_MS: u64 = 500;
+const EVALUATION_INTERVAL_MS: u64 = 500;
 /// Interval between evaluations after work has come to an idle grid, or machines were asked for.
-const PROMPT_LOOK_MS: u64 = 40;
+const FAST_EVALUATION_INTERVAL_MS: u64 = 40;
 /// The longest interval between evaluations of a large simulated pool.
-const LAZY_LOOK_MS: u64 = 15_000;
+const MAX_EVALUATION_INTERVAL_MS: u64 = 15_000;
 /// The longest interval between log entries while a machine's timeout is running.
 const TICK_MS: u64 = 15_000;
 /// A new leader waits this long for existing workers to reconnect before it starts more machines.
-const HEARING_MS: u64 = 10_000;
+const RECONNECT_GRACE_MS: u64 = 10_000;
 
 /// The leader's unreplicated state of pools.
 #[derive(Debug, Default)]
@@ -66,7 +66,7 @@ pub(crate) struct Pools {
 
 impl Pools {
     /// Forgets everything but the declarations, which may have been read since the election.
-    pub(crate) fn take_office(&mut self, term: u64) {
+    pub(crate) fn start_leading(&mut self, term: u64) {
         *self = Self { term, declared: std::mem::take(&mut self.declared), ..Self::default() };
     }
 
@@ -90,10 +90,10 @@ impl Pools {
         self.needs.wake_mut().clear();
         let since_ms = *self.since_ms.get_or_insert(context.now_ms());
         let unheard = heard.len() < context.state().sessions().len();
-        let hears_all = !unheard || context.now_ms() >= since_ms + HEARING_MS;
+        let hears_all = !unheard || context.now_ms() >= since_ms + RECONNECT_GRACE_MS;
         let names = context.state().pool_names().into_iter().chain(context.state().deleted_pool_names());
-        let mut looks: Vec<Look> = names.filter_map(|name| Look::at(context, name)).collect();
-        looks.sort_by_key(Look::expense);
+        let mut looks: Vec<PoolEvaluation> = names.filter_map(|name| PoolEvaluation::at(context, name)).collect();
+        looks.sort_by_key(PoolEvaluation::expense);
         self.needs.set_gangs(self.launches.survey(context, heard, &looks));
         self.launches.review(context, &mut self.needs, &looks);
         for look in &looks {
@@ -123,7 +123,7 @@ impl Pools {
     fn is_due(&self, context: &Context, has_granted: bool) -> bool {
         let passed_ms = context.now_ms().saturating_sub(self.looked_ms);
         if has_granted {
-            return passed_ms >= 2 * look_ms(context);
+            return passed_ms >= 2 * evaluation_interval_ms(context);
         }
         passed_ms >= self.interval_ms(context)
     }
@@ -131,7 +131,7 @@ impl Pools {
     fn interval_ms(&self, context: &Context) -> u64 {
         let (next_machine, was_idle) = self.seen;
         let has_news = next_machine != context.state().next_machine() || (was_idle && !is_idle(context));
-        if has_news { PROMPT_LOOK_MS } else { look_ms(context) }
+        if has_news { FAST_EVALUATION_INTERVAL_MS } else { evaluation_interval_ms(context) }
     }
 
     fn is_unchanged(&self, context: &Context) -> bool {
@@ -147,8 +147,8 @@ impl Pools {
 
     /// The next leader's log time goes on from the last entry. Without entries, leaders that change often would never see a
     /// machine idle or overdue for long enough.
-    fn keep_time(&mut self, context: &mut Context, looks: &[Look]) {
-        let waits = |look: &Look| {
+    fn keep_time(&mut self, context: &mut Context, looks: &[PoolEvaluation]) {
+        let waits = |look: &PoolEvaluation| {
             let may_shrink = look.count() > look.terms.min;
             look.kept().any(|machine| !machine.joined || (machine.idle && (may_shrink || machine.draining)))
                 || !context.state().stopped_before(&look.name, u64::MAX).is_empty()
@@ -164,7 +164,7 @@ impl Pools {
         if let Some(FleetDone { order, result, zones, .. }) = done.first()
             && (!zones.is_empty() || (order.task == FleetTask::List && result.is_ok()))
         {
-            self.launches.heard_of(&order.pool, &order.group, zones);
+            self.launches.record_fleet_answer(&order.pool, &order.group, zones);
         }
         self.looked_index = None;
         self.orders.done(context, &mut self.needs, done);
@@ -177,11 +177,11 @@ impl Pools {
 }
 
 /// An evaluation looks at every machine, so a simulation makes them less often above 50 machines.
-fn look_ms(context: &Context) -> u64 {
+fn evaluation_interval_ms(context: &Context) -> u64 {
     if !context.settings().lazy_pools {
-        return LOOK_MS;
+        return EVALUATION_INTERVAL_MS;
     }
-    ((context.state().sessions().len() as u64).pow(2) / 5).clamp(LOOK_MS, LAZY_LOOK_MS)
+    ((context.state().sessions().len() as u64).pow(2) / 5).clamp(EVALUATION_INTERVAL_MS, MAX_EVALUATION_INTERVAL_MS)
 }
 
 fn is_idle(context: &Context) -> bool {

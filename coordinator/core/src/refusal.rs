@@ -3,7 +3,7 @@
 use proto::{ErrorReason, internal::Refusal};
 pub use scheduler::Code;
 
-use crate::limits::REFUSAL_BYTES;
+use crate::limits::MAX_REFUSAL_BYTES;
 
 /// A refusal without a field.
 pub fn refusal(code: Code, reason: ErrorReason, message: impl Into<String>, hint: &str) -> Refusal {
@@ -24,9 +24,9 @@ pub fn invalid(field: &str, message: impl Into<String>, hint: &str) -> Refusal {
 /// Cuts the middle out of long texts. They quote what a caller sent, and travel in headers, of which clients accept a few KiB.
 pub(crate) fn shortened(mut refused: Refusal) -> Refusal {
     const GAP: &str = "...";
-    const END_BYTES: usize = (REFUSAL_BYTES - GAP.len()) / 2;
+    const END_BYTES: usize = (MAX_REFUSAL_BYTES - GAP.len()) / 2;
     for text in [&mut refused.message, &mut refused.hint] {
-        if text.len() > REFUSAL_BYTES {
+        if text.len() > MAX_REFUSAL_BYTES {
             let (head, tail) = (text.floor_char_boundary(END_BYTES), text.ceil_char_boundary(text.len() - END_BYTES));
             *text = format!("{}{GAP}{}", &text[..head], &text[tail..]);
         }

@@ -19,10 +19,12 @@ use self::{
     timetable::Timetable,
     trusted_clock::TrustedClock,
 };
-use crate::{calendar::Answer, core::context::Context, messages::ScheduleMetrics, raft::consistency::Marks};
+use crate::{
+    calendar::Answer, core::context::Context, messages::ScheduleMetrics, raft::consistency::ConsistencyChecker,
+};
 
 /// The shortest interval between two readings of the members' clocks.
-const LOOK_MS: u64 = 50;
+const CLOCK_CHECK_INTERVAL_MS: u64 = 50;
 
 /// The part of a core that keeps time for schedules and delayed starts.
 #[derive(Debug)]
@@ -84,7 +86,7 @@ impl Schedules {
     }
 
     /// Proposes what is due. Schedules don't fire while users couldn't submit either.
-    pub(crate) fn lead(&mut self, context: &mut Context, marks: &Marks, allows_writes: bool) {
+    pub(crate) fn lead(&mut self, context: &mut Context, marks: &ConsistencyChecker, allows_writes: bool) {
         if !self.look(context, Some(context.log_ms())) {
             return;
         }
@@ -101,7 +103,7 @@ impl Schedules {
         if now_ms < self.next_look_ms {
             return false;
         }
-        self.next_look_ms = now_ms + LOOK_MS;
+        self.next_look_ms = now_ms + CLOCK_CHECK_INTERVAL_MS;
         self.trusted_ms = context.agreed_wall_ms().and_then(|wall_ms| self.clock.read(now_ms, wall_ms, log_ms));
         true
     }

@@ -82,13 +82,13 @@ impl Summary {
 
 /// The leader's view of the grid at one moment, from which a sample of the time series is made.
 #[derive(Debug)]
-pub struct Reading {
+pub struct GridReading {
     state: State,
     needed: BTreeMap<String, u32>,
     wall_ms: i64,
 }
 
-impl Reading {
+impl GridReading {
     pub(crate) fn new(state: State, needed: BTreeMap<String, u32>, wall_ms: i64) -> Self {
         Self { state, needed, wall_ms }
     }

@@ -19,13 +19,13 @@ use proto::{
 };
 use scheduler::{Event, State, Visibility};
 
-use self::watcher::{Change, Wanted, Watcher, resume_index};
+use self::watcher::{Change, WatchScope, Watcher, resume_index};
 use crate::{
     auth::authorization::{Action, Permission, Rights},
-    calls::{Asker, leave, share},
+    calls::{CallOrigin, leave, share},
     core::context::Context,
     history::History,
-    jobs::{answers::Answers, submission::duration_ms},
+    jobs::{answers::AnswerCache, submission::duration_ms},
     limits,
     messages::CallId,
     observer::Work,
@@ -67,34 +67,34 @@ pub(crate) fn need(request: &WatchJobsRequest) -> Permission {
 }
 
 /// The jobs that a watch request selects.
-fn wanted(request: &WatchJobsRequest, caller: &str, rights: &Rights) -> Result<Wanted, Refusal> {
+fn wanted(request: &WatchJobsRequest, caller: &str, rights: &Rights) -> Result<WatchScope, Refusal> {
     let (jobs, labels) = (request.job_ids.len(), request.labels.len());
     if labels == 0 && request.owners() == Owners::Unspecified {
         if !(1..=limits::WATCHED_JOBS).contains(&jobs) {
             let message = format!("{jobs} jobs in one watch, 1 to {}", limits::WATCHED_JOBS);
             return Err(invalid("job_ids", message, "open several watches, or watch by labels"));
         }
-        return Ok(Wanted::Jobs(request.job_ids.iter().copied().collect()));
+        return Ok(WatchScope::Jobs(request.job_ids.iter().copied().collect()));
     }
     if jobs > 0 {
         let field = if labels > 0 { "labels" } else { "owners" };
         return Err(invalid(field, format!("jobs are watched by their numbers or by {field}"), "open two watches"));
     }
-    if labels > limits::WATCHED_LABELS {
-        let message = format!("{labels} labels in one watch, {} at most", limits::WATCHED_LABELS);
+    if labels > limits::MAX_WATCHED_LABELS {
+        let message = format!("{labels} labels in one watch, {} at most", limits::MAX_WATCHED_LABELS);
         return Err(invalid("labels", message, "leave some out"));
     }
     let sight = match request.owners() {
         Owners::Caller => Some(Visibility { owner: caller.to_owned(), queues: Default::default() }),
         Owners::Everyone | Owners::Unspecified => rights.sight(deed(request)),
     };
-    Ok(Wanted::Labels(request.labels.clone().into_iter().collect(), sight))
+    Ok(WatchScope::Labels(request.labels.clone().into_iter().collect(), sight))
 }
 
 fn patience_ms(request: &WatchJobsRequest) -> Result<u64, Refusal> {
     let patience = duration_ms(request.patience.as_ref(), "patience")?.unwrap_or(0);
-    if patience > limits::WATCH_PATIENCE_MS {
-        let message = format!("the batching delay is {patience} ms, {} at most", limits::WATCH_PATIENCE_MS);
+    if patience > limits::MAX_WATCH_DELAY_MS {
+        let message = format!("the batching delay is {patience} ms, {} at most", limits::MAX_WATCH_DELAY_MS);
         return Err(invalid("patience", message, "give e.g. `20ms`"));
     }
     Ok(patience)
@@ -128,7 +128,7 @@ impl Watches {
                 self.note_by_owner(change, state, now_ms);
             }
         }
-        while self.recent.len() > limits::RECENT_CHANGES
+        while self.recent.len() > limits::MAX_RECENT_CHANGES
             && let Some((index, _)) = self.recent.pop_front()
         {
             self.complete_above = index;
@@ -139,7 +139,7 @@ impl Watches {
         let Some(labels) = state.labels(change.job()) else {
             // The job moved to the history in the entry that changed it, and its labels with it: any watch may be concerned.
             let all = self.by_label.values().flat_map(BTreeMap::values).flatten();
-            all.for_each(|call| _ = self.watchers.get_mut(call).map(|watcher| watcher.begin_anew(now_ms)));
+            all.for_each(|call| _ = self.watchers.get_mut(call).map(|watcher| watcher.schedule_reset(now_ms)));
             return;
         };
         for (name, value) in labels {
@@ -158,18 +158,18 @@ impl Watches {
         for call in &self.by_owner {
             let Some(watcher) = self.watchers.get_mut(call) else { continue };
             match (watcher.wanted(), whose) {
-                (_, None) => watcher.begin_anew(now_ms),
-                (Wanted::Labels(_, Some(sight)), Some((owner, queue))) if !sight.includes(owner, queue) => {}
+                (_, None) => watcher.schedule_reset(now_ms),
+                (WatchScope::Labels(_, Some(sight)), Some((owner, queue))) if !sight.includes(owner, queue) => {}
                 _ => watcher.note(change, state, now_ms),
             }
         }
     }
 
     /// Refuses a watch that names more than its caller may watch.
-    fn admit(&self, caller: &str, wanted: &Wanted) -> Result<(), Refusal> {
+    fn admit(&self, caller: &str, wanted: &WatchScope) -> Result<(), Refusal> {
         let mine = self.by_caller.get(caller).copied().unwrap_or_default();
         let all: usize = self.by_caller.values().sum();
-        let share = share(limits::WATCHED_IN_ALL, all - mine);
+        let share = share(limits::MAX_WATCHED_JOBS, all - mine);
         if mine + wanted.size() <= share {
             return Ok(());
         }
@@ -181,8 +181,8 @@ impl Watches {
     fn add(&mut self, call: CallId, watcher: Watcher) {
         *self.by_caller.entry(watcher.caller().clone()).or_default() += watcher.wanted().size();
         match watcher.wanted() {
-            Wanted::Jobs(jobs) => jobs.iter().for_each(|job| _ = self.by_job.entry(*job).or_default().insert(call)),
-            Wanted::Labels(labels, _) => {
+            WatchScope::Jobs(jobs) => jobs.iter().for_each(|job| _ = self.by_job.entry(*job).or_default().insert(call)),
+            WatchScope::Labels(labels, _) => {
                 if let Some((name, value)) = labels.first_key_value() {
                     let calls = self.by_label.entry(name.clone()).or_default().entry(value.clone()).or_default();
                     calls.insert(call);
@@ -207,8 +207,8 @@ impl Watches {
             }
         }
         match watcher.wanted() {
-            Wanted::Jobs(jobs) => jobs.iter().for_each(|job| leave(&mut self.by_job, job, call)),
-            Wanted::Labels(labels, _) => {
+            WatchScope::Jobs(jobs) => jobs.iter().for_each(|job| leave(&mut self.by_job, job, call)),
+            WatchScope::Labels(labels, _) => {
                 self.by_owner.remove(&call);
                 let Some((name, value)) = labels.first_key_value() else { return };
                 let Some(values) = self.by_label.get_mut(name) else { return };
@@ -235,11 +235,11 @@ impl Watches {
     fn bound_notes(&mut self, now_ms: u64) {
         let notes = self.watchers.values().map(|watcher| watcher.notes());
         let (mut all, most) = notes.fold((0, 0), |(all, most), notes| (all + notes, notes.max(most)));
-        if all <= limits::NOTES && most <= limits::NOTES_OF_A_WATCH {
+        if all <= limits::MAX_PENDING_CHANGES && most <= limits::MAX_PENDING_CHANGES_PER_WATCH {
             return;
         }
         while let Some(most) = self.watchers.values_mut().max_by_key(|watcher| watcher.notes())
-            && (all > limits::NOTES || most.notes() > limits::NOTES_OF_A_WATCH)
+            && (all > limits::MAX_PENDING_CHANGES || most.notes() > limits::MAX_PENDING_CHANGES_PER_WATCH)
         {
             all -= most.notes();
             most.forget(now_ms);
@@ -251,7 +251,7 @@ impl Watches {
         &mut self,
         context: &mut Context,
         history: &History,
-        asker: &Asker,
+        asker: &CallOrigin,
         request: &WatchJobsRequest,
     ) -> Result<(), Refusal> {
         let call = asker.call;
@@ -279,7 +279,7 @@ impl Watches {
     }
 
     /// The changes above an index, or nothing when some of them are forgotten.
-    fn missed(&self, context: &Context, wanted: &Wanted, index: u64) -> Option<Vec<Change>> {
+    fn missed(&self, context: &Context, wanted: &WatchScope, index: u64) -> Option<Vec<Change>> {
         if index < self.complete_above {
             return None;
         }
@@ -287,7 +287,7 @@ impl Watches {
         let known = self.recent.partition_point(|(at, _)| *at <= index);
         let all = || self.recent.range(known..).map(|(_, change)| *change);
         // The labels of a job in the history aren't known.
-        let by_label = matches!(wanted, Wanted::Labels(..));
+        let by_label = matches!(wanted, WatchScope::Labels(..));
         if by_label && all().any(|change| context.state().labels(change.job()).is_none()) {
             return None;
         }
@@ -295,7 +295,7 @@ impl Watches {
     }
 
     /// Sends each watch its pending changes if its caller has room, with the tasks' answers from `held`.
-    pub(crate) fn feed(&mut self, context: &mut Context, history: &mut History, held: &Answers) {
+    pub(crate) fn feed(&mut self, context: &mut Context, history: &mut History, held: &AnswerCache) {
         let (index, now_ms) = (self.noted, context.now_ms());
         self.bound_notes(now_ms);
         let due = |one: &Watcher| one.is_due(now_ms) || one.is_forgotten(now_ms);

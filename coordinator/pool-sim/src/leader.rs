@@ -13,7 +13,7 @@ const NEVER_MS: u64 = u64::MAX / 8;
 
 /// An output of the leader.
 #[derive(Debug)]
-pub(crate) enum Told {
+pub(crate) enum LeaderOutput {
     /// A worker is to start the attempts of the first list, and to stop those of the second.
     Instructed(CallId, Vec<AttemptKey>, Vec<AttemptKey>),
     /// A worker's session was opened.
@@ -113,7 +113,7 @@ impl Leader {
     }
 
     /// Ends a batch of inputs, with all that follows at this moment.
-    pub fn settle(&mut self) -> Vec<Told> {
+    pub fn settle(&mut self) -> Vec<LeaderOutput> {
         let mut told = Vec::new();
         loop {
             let outputs = self.core.flush(self.now_ms, self.now_ms as i64);
@@ -132,14 +132,14 @@ impl Leader {
         self.step(Input::Committed { index: self.index, term: self.term, data });
     }
 
-    fn obey(&mut self, output: Effect) -> Option<Told> {
+    fn obey(&mut self, output: Effect) -> Option<LeaderOutput> {
         match output {
             Effect::Propose { data, .. } => self.commit(data),
             Effect::Read { context } => self.step(Input::ReadReady { context, index: self.index }),
             Effect::StoreSegment { number, .. } => self.stored.push_back(number),
-            Effect::Fleet(orders) => return Some(Told::Fleet(orders)),
+            Effect::Fleet(orders) => return Some(LeaderOutput::Fleet(orders)),
             Effect::Finish { call, result } => {
-                return Some(Told::Finished(call, result.err().map(|refusal| refusal.message)));
+                return Some(LeaderOutput::Finished(call, result.err().map(|refusal| refusal.message)));
             }
             Effect::Respond { call, response } => return answer(call, response),
             Effect::Halt { reason } => unreachable!("the core reads what it wrote itself: {reason}"),
@@ -159,17 +159,19 @@ impl Leader {
     }
 }
 
-fn answer(call: CallId, response: Response) -> Option<Told> {
+fn answer(call: CallId, response: Response) -> Option<LeaderOutput> {
     match response {
-        Response::Job(job) => Some(Told::Accepted(call, job.id)),
+        Response::Job(job) => Some(LeaderOutput::Accepted(call, job.id)),
         Response::Coordinator(CoordinatorMessage { message: Some(Message::Opened(opened)) }) => {
-            Some(Told::Opened(call, opened.session))
+            Some(LeaderOutput::Opened(call, opened.session))
         }
-        Response::Coordinator(CoordinatorMessage { message: Some(Message::Ended(_)) }) => Some(Told::Over(call)),
+        Response::Coordinator(CoordinatorMessage { message: Some(Message::Ended(_)) }) => {
+            Some(LeaderOutput::Over(call))
+        }
         Response::Coordinator(CoordinatorMessage { message: Some(Message::Instructions(instructions)) }) => {
             let grants = instructions.grants.into_iter().filter_map(|grant| grant.attempt).collect();
             let kills = instructions.kills.into_iter().filter_map(|kill| kill.attempt).collect();
-            Some(Told::Instructed(call, grants, kills))
+            Some(LeaderOutput::Instructed(call, grants, kills))
         }
         _ => None,
     }

@@ -11,7 +11,7 @@ use pool_sim::{Outcome, Policy, Terms, Trace, play, storm};
 use proto::v1::Capacity;
 
 /// A pool's mean wait may be at most this fraction of target tracking's, at no more machine hours.
-const MOST_WAIT: f64 = 0.7;
+const MAX_WAIT: f64 = 0.7;
 
 /// Compares pools with target tracking, or plays days on which everything goes wrong
 #[derive(Parser)]
@@ -91,9 +91,9 @@ fn compare(path: &Path) -> bool {
     let [pool, tracking, _] = outcomes;
     let wait = pool.mean_wait_seconds() / tracking.mean_wait_seconds();
     let cost = pool.machine_hours() / tracking.machine_hours();
-    let is_met = wait <= MOST_WAIT && cost <= 1.0;
+    let is_met = wait <= MAX_WAIT && cost <= 1.0;
     let word = if is_met { "ok" } else { "MISSED" };
-    println!("{name:<14}{wait:.2} of the wait (at most {MOST_WAIT}), {cost:.3} of the hours (at most 1): {word}\n");
+    println!("{name:<14}{wait:.2} of the wait (at most {MAX_WAIT}), {cost:.3} of the hours (at most 1): {word}\n");
     is_met
 }
 

@@ -1,7 +1,7 @@
 //! The result of playing a trace.
 
 /// The least time between two samples for the chart.
-const MOMENT_MS: u64 = 30_000;
+const SAMPLE_INTERVAL_MS: u64 = 30_000;
 
 /// The result of playing a trace.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -70,11 +70,11 @@ impl Outcome {
     pub(crate) fn note(&mut self, before: Moment, now: Moment) {
         self.most = self.most.max(now.machines);
         // The last sample is a maximum, and must not stand for a quiet time after it.
-        let end_ms = self.moments.last().map(|last| last.at_ms + MOMENT_MS);
+        let end_ms = self.moments.last().map(|last| last.at_ms + SAMPLE_INTERVAL_MS);
         self.moments.extend(end_ms.filter(|end_ms| *end_ms < now.at_ms).map(|at_ms| Moment { at_ms, ..before }));
         match self.moments.last_mut() {
             // Samples within one interval are merged into their maximum.
-            Some(last) if now.at_ms < last.at_ms + MOMENT_MS => {
+            Some(last) if now.at_ms < last.at_ms + SAMPLE_INTERVAL_MS => {
                 last.machines = last.machines.max(now.machines);
                 last.waiting = last.waiting.max(now.waiting);
                 last.running = last.running.max(now.running);

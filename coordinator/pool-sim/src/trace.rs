@@ -10,11 +10,11 @@ pub use self::table::COLUMNS;
 /// The most jobs of one trace.
 pub const MOST_JOBS: usize = 1_000_000;
 /// The most tasks of one trace: each is played.
-pub const MOST_TASKS: u64 = 10_000_000;
+pub const MAX_TASKS: u64 = 10_000_000;
 /// A trace is this long at most, and so is a task: ten years.
-const LONGEST_SECONDS: f64 = 10.0 * 366.0 * 86_400.0;
-/// A task takes at least so long.
-const SHORTEST_MS: u64 = 100;
+const MAX_SECONDS: f64 = 10.0 * 366.0 * 86_400.0;
+/// The shortest run time of a task.
+const MIN_MS: u64 = 100;
 
 /// Jobs in the order in which they are submitted.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -51,7 +51,7 @@ pub enum Malformed {
         what: String,
     },
     /// The trace has too many jobs or tasks.
-    #[error("a trace has at most {jobs} jobs and {tasks} tasks; cut it, e.g. to one month", jobs = MOST_JOBS, tasks = MOST_TASKS)]
+    #[error("a trace has at most {jobs} jobs and {tasks} tasks; cut it, e.g. to one month", jobs = MOST_JOBS, tasks = MAX_TASKS)]
     TooLong,
     /// The trace has no jobs.
     #[error("the trace has no jobs")]
@@ -72,15 +72,15 @@ impl Trace {
     pub fn new(mut jobs: Vec<Job>) -> Result<Self, Malformed> {
         let first_ms = jobs.iter().map(|job| job.submit_ms).min().ok_or(Malformed::Empty)?;
         let tasks: u64 = jobs.iter().map(|job| u64::from(job.tasks)).sum();
-        if jobs.len() > MOST_JOBS || tasks > MOST_TASKS {
+        if jobs.len() > MOST_JOBS || tasks > MAX_TASKS {
             return Err(Malformed::TooLong);
         }
         for job in &mut jobs {
             job.submit_ms -= first_ms;
-            job.run_ms = job.run_ms.max(SHORTEST_MS);
+            job.run_ms = job.run_ms.max(MIN_MS);
         }
         jobs.sort_by_key(|job| job.submit_ms);
-        if jobs.last().is_some_and(|job| job.submit_ms as f64 > LONGEST_SECONDS * 1e3) {
+        if jobs.last().is_some_and(|job| job.submit_ms as f64 > MAX_SECONDS * 1e3) {
             return Err(Malformed::TooWide);
         }
         Ok(Self { jobs })
@@ -139,7 +139,7 @@ fn moment_ms(line: u64, field: &str, seconds: f64) -> Result<u64, Malformed> {
 
 /// Milliseconds of a number of seconds that was read.
 fn milliseconds(line: u64, field: &str, seconds: f64) -> Result<u64, Malformed> {
-    if !(0.0..=LONGEST_SECONDS).contains(&seconds) {
+    if !(0.0..=MAX_SECONDS).contains(&seconds) {
         return Err(Malformed::line(line, format!("{field}: {seconds} isn't a time from 0 to ten years, in seconds")));
     }
     Ok((seconds * 1e3) as u64)

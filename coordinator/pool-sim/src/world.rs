@@ -38,7 +38,7 @@ const EXPIRY_MS: u64 = 32_000;
 /// The clocks' time at the trace's beginning.
 const BEGIN_MS: u64 = 1_000_000;
 /// A run counts as stuck when tasks wait and none has started or ended for this long.
-const PATIENCE_MS: u64 = 86_400_000;
+const STALL_TIMEOUT_MS: u64 = 86_400_000;
 /// The time between a Spot machine's notice and its loss.
 const NOTICE_MS: u64 = 120_000;
 /// The time between the stop of that machine's tasks and its loss.
@@ -267,7 +267,8 @@ impl<'t> World<'t> {
         let is_empty = || self.is_idle() && self.machines.is_empty() && self.leader.state().machines(POOL).is_empty();
         let poll_ms = (self.faults != Faults::default() && !is_empty()).then_some(self.now_ms + POLL_MS);
         let wake_ms = self.leader.wake_ms().map(|wake_ms| wake_ms.max(self.now_ms + TICK_MS));
-        self.now_ms = [event_ms, poll_ms, wake_ms].into_iter().flatten().min().unwrap_or(self.now_ms + PATIENCE_MS);
+        self.now_ms =
+            [event_ms, poll_ms, wake_ms].into_iter().flatten().min().unwrap_or(self.now_ms + STALL_TIMEOUT_MS);
         self.leader.set_time(self.now_ms);
         while let Some(event) = self.due() {
             if !matches!(event, Event::Minute) {
@@ -282,7 +283,7 @@ impl<'t> World<'t> {
         }
         let backlog = self.leader.state().backlog();
         let is_stalled = backlog.queued_tasks > 0 && backlog.leased_tasks == 0;
-        let patience_ms = PATIENCE_MS + if is_stalled { 0 } else { self.longest_ms };
+        let patience_ms = STALL_TIMEOUT_MS + if is_stalled { 0 } else { self.longest_ms };
         if backlog.unended_jobs > 0 && self.now_ms > self.progress_ms + patience_ms {
             let since_seconds = (self.progress_ms - BEGIN_MS) / 1_000;
             return Err(Stuck::Waiting { waiting: backlog.queued_tasks + backlog.leased_tasks, since_seconds });

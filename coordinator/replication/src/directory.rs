@@ -8,9 +8,9 @@ use proto::{
     v1::{BootstrapRequest, Member},
 };
 
-pub use self::bootstrap::Founding;
+pub use self::bootstrap::NewCluster;
 use crate::{
-    Failure, FileLog, FileVolume, Log, LogSettings, Owner, Recovered, Reserve, SnapshotFiles, Snapshots, Volume,
+    FileLog, FileVolume, Log, LogSettings, Owner, Recovered, ReplicaError, Reserve, SnapshotFiles, Snapshots, Volume,
     recover,
     volume::{failed, read_whole, settle, sync_failed},
 };
@@ -59,15 +59,15 @@ impl DataDirectory {
     /// Opens a directory, or makes it and gives it the identity `(drawn_id, name)`.
     ///
     /// # Errors
-    /// [`Failure::IdentityDiffers`] if it has another name, [`Failure::IdentityMissing`] if it has a log but no
-    /// identity, [`Failure::InUse`] if another process has it, [`Failure::Condemned`] after [`DataDirectory::condemn`].
-    pub fn open(path: &Path, name: &str, drawn_id: u64) -> Result<DataDirectory, Failure> {
+    /// [`ReplicaError::IdentityDiffers`] if it has another name, [`ReplicaError::IdentityMissing`] if it has a log but no
+    /// identity, [`ReplicaError::InUse`] if another process has it, [`ReplicaError::Condemned`] after [`DataDirectory::condemn`].
+    pub fn open(path: &Path, name: &str, drawn_id: u64) -> Result<DataDirectory, ReplicaError> {
         let mut volume = FileVolume::open(path)?;
         if failed_marker::is_removed(path) {
-            return Err(Failure::Removed { path: path.to_owned() });
+            return Err(ReplicaError::Removed { path: path.to_owned() });
         }
         if failed_marker::is_condemned(path) {
-            return Err(Failure::Condemned { path: path.to_owned() });
+            return Err(ReplicaError::Condemned { path: path.to_owned() });
         }
         bootstrap::finish(path)?;
         settle(&mut volume)?;
@@ -75,10 +75,10 @@ impl DataDirectory {
             Some(member) if member.name == name => Identity { member_id: member.id, name: member.name },
             Some(member) => {
                 let path = volume.path(IDENTITY);
-                return Err(Failure::IdentityDiffers { path, found: member.name, wanted: name.to_owned() });
+                return Err(ReplicaError::IdentityDiffers { path, found: member.name, wanted: name.to_owned() });
             }
             None if path.join(LOG).exists() || path.join(BOOTSTRAP).exists() => {
-                return Err(Failure::IdentityMissing { path: path.to_owned() });
+                return Err(ReplicaError::IdentityMissing { path: path.to_owned() });
             }
             None => {
                 let identity = Identity { member_id: drawn_id, name: name.to_owned() };
@@ -96,15 +96,15 @@ impl DataDirectory {
     ///
     /// # Errors
     /// A disk failure; the mark may have been written nevertheless.
-    pub fn condemn(path: &Path) -> Result<(), Failure> {
+    pub fn condemn(path: &Path) -> Result<(), ReplicaError> {
         failed_marker::condemn(path).map_err(failed("mark", path.to_owned()))
     }
 
-    /// Marks the directory as that of a removed member; every later start fails with [`Failure::Removed`].
+    /// Marks the directory as that of a removed member; every later start fails with [`ReplicaError::Removed`].
     ///
     /// # Errors
     /// A disk failure; the mark may have been written nevertheless.
-    pub fn mark_removed(path: &Path) -> Result<(), Failure> {
+    pub fn mark_removed(path: &Path) -> Result<(), ReplicaError> {
         failed_marker::mark_removed(path).map_err(failed("mark", path.to_owned()))
     }
 
@@ -132,9 +132,9 @@ impl DataDirectory {
     /// addresses of the members count; repeating the same request changes nothing.
     ///
     /// # Errors
-    /// [`Failure::BootstrapInvalid`], naming the field; [`Failure::BootstrapDiffers`] if it was bootstrapped
+    /// [`ReplicaError::BootstrapInvalid`], naming the field; [`ReplicaError::BootstrapDiffers`] if it was bootstrapped
     /// with another content.
-    pub fn bootstrap(&mut self, request: &BootstrapRequest) -> Result<(), Failure> {
+    pub fn bootstrap(&mut self, request: &BootstrapRequest) -> Result<(), ReplicaError> {
         let request = canonical(request);
         validate(&request, &self.identity)?;
         if let Some(existing) = &self.bootstrap {
@@ -142,7 +142,7 @@ impl DataDirectory {
                 return Ok(());
             }
             let cluster_id = existing.cluster_id.clone();
-            return Err(Failure::BootstrapDiffers { path: self.volume.path(""), cluster_id });
+            return Err(ReplicaError::BootstrapDiffers { path: self.volume.path(""), cluster_id });
         }
         let log = FileVolume::open(&self.volume.path(LOG))?;
         Log::create(log, &self.owner(&request), &configuration(&request))?;
@@ -155,7 +155,7 @@ impl DataDirectory {
     ///
     /// # Errors
     /// A disk failure.
-    pub fn snapshots(&self) -> Result<SnapshotFiles, Failure> {
+    pub fn snapshots(&self) -> Result<SnapshotFiles, ReplicaError> {
         Snapshots::open(FileVolume::open(&self.volume.path(SNAPSHOTS))?.sparing(self.reserve.clone()))
     }
 
@@ -163,16 +163,19 @@ impl DataDirectory {
     /// durable on return; a call that a crash interrupted can be repeated.
     ///
     /// # Errors
-    /// [`Failure::BootstrapInvalid`] if the snapshot doesn't count this disk; [`Failure::BootstrapDiffers`] if it is a member
+    /// [`ReplicaError::BootstrapInvalid`] if the snapshot doesn't count this disk; [`ReplicaError::BootstrapDiffers`] if it is a member
     /// of a cluster already.
-    pub fn join(&mut self, cluster_id: &str, snapshot: &SnapshotMetadata) -> Result<(), Failure> {
+    pub fn join(&mut self, cluster_id: &str, snapshot: &SnapshotMetadata) -> Result<(), ReplicaError> {
         if let Some(existing) = &self.bootstrap {
             let cluster_id = existing.cluster_id.clone();
-            return Err(Failure::BootstrapDiffers { path: self.volume.path(""), cluster_id });
+            return Err(ReplicaError::BootstrapDiffers { path: self.volume.path(""), cluster_id });
         }
         let members = snapshot.configuration.clone().unwrap_or_default().members;
         if !members.iter().any(|member| member.id == self.identity.member_id) {
-            return Err(Failure::BootstrapInvalid { field: "snapshot", reason: "doesn't count this disk as a member" });
+            return Err(ReplicaError::BootstrapInvalid {
+                field: "snapshot",
+                reason: "doesn't count this disk as a member",
+            });
         }
         let request = canonical(&BootstrapRequest { cluster_id: cluster_id.to_owned(), members, single: false });
         let log = FileVolume::open(&self.volume.path(LOG))?;
@@ -185,12 +188,12 @@ impl DataDirectory {
     /// Opens log and snapshots and checks them against each other: fsync first, then read.
     ///
     /// # Errors
-    /// [`Failure::NotBootstrapped`]; [`Failure::Wiped`] if it was bootstrapped and the log is gone.
-    pub fn recover(&self, settings: LogSettings) -> Result<(FileLog, SnapshotFiles, Recovered), Failure> {
+    /// [`ReplicaError::NotBootstrapped`]; [`ReplicaError::Wiped`] if it was bootstrapped and the log is gone.
+    pub fn recover(&self, settings: LogSettings) -> Result<(FileLog, SnapshotFiles, Recovered), ReplicaError> {
         let path = self.volume.path("");
-        let Some(bootstrap) = &self.bootstrap else { return Err(Failure::NotBootstrapped { path }) };
+        let Some(bootstrap) = &self.bootstrap else { return Err(ReplicaError::NotBootstrapped { path }) };
         if !path.join(LOG).is_dir() {
-            return Err(Failure::Wiped { path });
+            return Err(ReplicaError::Wiped { path });
         }
         let volume = FileVolume::open(&path.join(LOG))?.with_reserve(self.reserve.clone());
         let (log, contents) = Log::open(volume, &self.owner(bootstrap), settings)?;
@@ -228,8 +231,8 @@ fn canonical(request: &BootstrapRequest) -> BootstrapRequest {
     BootstrapRequest { cluster_id: request.cluster_id.clone(), members, single: false }
 }
 
-fn validate(request: &BootstrapRequest, identity: &Identity) -> Result<(), Failure> {
-    let invalid = |field, reason| Err(Failure::BootstrapInvalid { field, reason });
+fn validate(request: &BootstrapRequest, identity: &Identity) -> Result<(), ReplicaError> {
+    let invalid = |field, reason| Err(ReplicaError::BootstrapInvalid { field, reason });
     if request.cluster_id.is_empty() || request.cluster_id.len() > 64 {
         return invalid("cluster_id", "has to have 1 to 64 bytes");
     }
@@ -256,12 +259,12 @@ fn validate(request: &BootstrapRequest, identity: &Identity) -> Result<(), Failu
     Ok(())
 }
 
-fn read_record<M: Message + Default>(volume: &FileVolume, name: &str) -> Result<Option<M>, Failure> {
+fn read_record<M: Message + Default>(volume: &FileVolume, name: &str) -> Result<Option<M>, ReplicaError> {
     if !volume.path(name).exists() {
         return Ok(None);
     }
     let bytes = read_whole(volume, name)?;
-    let corrupt = |reason| Failure::Corrupt { path: volume.path(name), offset: 0, reason };
+    let corrupt = |reason| ReplicaError::Corrupt { path: volume.path(name), offset: 0, reason };
     let (checksum, encoded) = bytes.split_first_chunk::<4>().ok_or(corrupt("it is too short"))?;
     if u32::from_le_bytes(*checksum) != crc32c::crc32c(encoded) {
         return Err(corrupt("it doesn't fit its checksum"));
@@ -270,7 +273,7 @@ fn read_record<M: Message + Default>(volume: &FileVolume, name: &str) -> Result<
 }
 
 /// Writes a record atomically and durably, by renaming a temporary file.
-fn write_record<M: Message>(volume: &mut FileVolume, name: &str, message: &M) -> Result<(), Failure> {
+fn write_record<M: Message>(volume: &mut FileVolume, name: &str, message: &M) -> Result<(), ReplicaError> {
     let encoded = message.encode_to_vec();
     let mut bytes = crc32c::crc32c(&encoded).to_le_bytes().to_vec();
     bytes.extend_from_slice(&encoded);

@@ -2,9 +2,9 @@
 
 use std::{io, path::PathBuf};
 
-/// The reason why a replica can't start or go on. [`Failure::exit_code`] says how the process ends.
+/// The reason why a replica can't start or go on. [`ReplicaError::exit_code`] says how the process ends.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub enum ReplicaError {
     /// A file can't be read or written.
     #[error("can't {doing} {}: {source}", path.display())]
     Io {
@@ -144,26 +144,26 @@ pub enum Failure {
     },
 }
 
-impl Failure {
+impl ReplicaError {
     /// The process's exit code for this failure: 70 after a failed sync, now or earlier (the process must not be
     /// restarted), 71 when the disk is damaged, 73 for a removed member, else 1.
     pub fn exit_code(&self) -> u8 {
         match self {
-            Failure::Sync { .. } | Failure::Condemned { .. } | Failure::Poisoned { .. } => 70,
-            Failure::Removed { .. } => 73,
-            Failure::Corrupt { .. }
-            | Failure::Contradiction { .. }
-            | Failure::Wiped { .. }
-            | Failure::IdentityMissing { .. }
-            | Failure::Consensus { .. } => 71,
-            Failure::Io { .. }
-            | Failure::IdentityDiffers { .. }
-            | Failure::NotBootstrapped { .. }
-            | Failure::BootstrapDiffers { .. }
-            | Failure::BootstrapInvalid { .. }
-            | Failure::InUse { .. }
-            | Failure::SnapshotDamaged { .. }
-            | Failure::SnapshotMissing { .. } => 1,
+            ReplicaError::Sync { .. } | ReplicaError::Condemned { .. } | ReplicaError::Poisoned { .. } => 70,
+            ReplicaError::Removed { .. } => 73,
+            ReplicaError::Corrupt { .. }
+            | ReplicaError::Contradiction { .. }
+            | ReplicaError::Wiped { .. }
+            | ReplicaError::IdentityMissing { .. }
+            | ReplicaError::Consensus { .. } => 71,
+            ReplicaError::Io { .. }
+            | ReplicaError::IdentityDiffers { .. }
+            | ReplicaError::NotBootstrapped { .. }
+            | ReplicaError::BootstrapDiffers { .. }
+            | ReplicaError::BootstrapInvalid { .. }
+            | ReplicaError::InUse { .. }
+            | ReplicaError::SnapshotDamaged { .. }
+            | ReplicaError::SnapshotMissing { .. } => 1,
         }
     }
 }

@@ -59,11 +59,11 @@ mod volume;
 
 pub use proto::internal::{Configuration, HardState, LogEntry, PeerMessage, SnapshotMetadata};
 
-pub use self::directory::{DataDirectory, Founding, Identity};
-pub use self::failure::Failure;
+pub use self::directory::{DataDirectory, Identity, NewCluster};
+pub use self::failure::ReplicaError;
 pub use self::log::{Log, LogContents, LogSettings, Owner};
 pub use self::recovered::{Recovered, recover};
-pub use self::replica::{JoinState, Refused, Replica, Unchanged};
+pub use self::replica::{JoinState, MembershipError, PeerMessageError, Replica};
 pub use self::settings::{Election, LogLevel, LogSink, Settings, TICK_MS, Trailing};
 pub use self::snapshots::{IncomingSnapshot, SnapshotContent, Snapshots};
 pub use self::step::{

@@ -8,7 +8,7 @@ use proto::internal::{Configuration, HardState, LogEntry, LogState, LogWrite, Sn
 
 use self::format::{Header, Kind};
 use crate::{
-    Compaction, Failure, Volume, Write,
+    Compaction, ReplicaError, Volume, Write,
     volume::{failed, sync_failed},
 };
 
@@ -85,7 +85,7 @@ struct Segment {
 impl<V: Volume> Log<V> {
     /// Makes an empty log for a member of `configuration`, in place of whatever unfinished one is there. Durable when
     /// it returns.
-    pub fn create(volume: V, owner: &Owner, configuration: &Configuration) -> Result<V, Failure> {
+    pub fn create(volume: V, owner: &Owner, configuration: &Configuration) -> Result<V, ReplicaError> {
         // The term starts at 1, because raft-rs can't send a rejection of a vote in term 0.
         let hard_state = Some(HardState { term: 1, vote: 0, commit: 0 });
         let configuration = Some(configuration.clone());
@@ -93,7 +93,7 @@ impl<V: Volume> Log<V> {
     }
 
     /// Like [`Log::create`], for a member that joins later: the log starts after a snapshot that is already stored.
-    pub fn create_behind(volume: V, owner: &Owner, snapshot: &SnapshotMetadata) -> Result<V, Failure> {
+    pub fn create_behind(volume: V, owner: &Owner, snapshot: &SnapshotMetadata) -> Result<V, ReplicaError> {
         let state = LogState {
             hard_state: Some(HardState { term: snapshot.term, vote: 0, commit: snapshot.index }),
             base_index: snapshot.index,
@@ -104,7 +104,7 @@ impl<V: Volume> Log<V> {
         Self::create_with(volume, owner, state)
     }
 
-    fn create_with(mut volume: V, owner: &Owner, state: LogState) -> Result<V, Failure> {
+    fn create_with(mut volume: V, owner: &Owner, state: LogState) -> Result<V, ReplicaError> {
         for name in volume.names().map_err(failed("list", volume.path("")))? {
             volume.remove(&name).map_err(failed("remove", volume.path(&name)))?;
         }
@@ -129,14 +129,14 @@ impl<V: Volume> Log<V> {
     /// there or it fails.
     ///
     /// # Errors
-    /// [`Failure::Wiped`] if there is none, [`Failure::Corrupt`] and [`Failure::Contradiction`] if it can't be
+    /// [`ReplicaError::Wiped`] if there is none, [`ReplicaError::Corrupt`] and [`ReplicaError::Contradiction`] if it can't be
     /// trusted.
-    pub fn open(volume: V, owner: &Owner, settings: LogSettings) -> Result<(Log<V>, LogContents), Failure> {
+    pub fn open(volume: V, owner: &Owner, settings: LogSettings) -> Result<(Log<V>, LogContents), ReplicaError> {
         recovery::open(volume, owner, settings)
     }
 
     /// Appends one step's write; durable after the next [`Log::sync`].
-    pub fn append(&mut self, write: &Write) -> Result<(), Failure> {
+    pub fn append(&mut self, write: &Write) -> Result<(), ReplicaError> {
         self.check()?;
         let content =
             LogWrite { hard_state: write.hard_state, entries: write.entries.clone(), snapshot: write.snapshot.clone() };
@@ -166,8 +166,8 @@ impl<V: Volume> Log<V> {
     /// Makes everything appended so far durable.
     ///
     /// # Errors
-    /// After [`Failure::Sync`] the process has to end: a second sync would say that all is well.
-    pub fn sync(&mut self) -> Result<(), Failure> {
+    /// After [`ReplicaError::Sync`] the process has to end: a second sync would say that all is well.
+    pub fn sync(&mut self) -> Result<(), ReplicaError> {
         self.check()?;
         let name = format::segment_name(self.current().number);
         if let Err(error) = self.volume.sync(&name) {
@@ -180,7 +180,7 @@ impl<V: Volume> Log<V> {
 
     /// Appends a mark which says that all earlier records were synced, so that damage to the last record can't pass for
     /// a torn tail. The mark itself is not synced. Call this after about 100 ms without a write.
-    pub fn idle(&mut self) -> Result<(), Failure> {
+    pub fn idle(&mut self) -> Result<(), ReplicaError> {
         self.check()?;
         if self.marked_sequence < self.content_sequence && self.content_sequence <= self.synced_sequence {
             self.write_record(Kind::Mark, &[])?;
@@ -189,7 +189,7 @@ impl<V: Volume> Log<V> {
     }
 
     /// Drops entries that a durable snapshot covers, and removes the segments that hold nothing else.
-    pub fn compact(&mut self, compaction: &Compaction) -> Result<(), Failure> {
+    pub fn compact(&mut self, compaction: &Compaction) -> Result<(), ReplicaError> {
         self.check()?;
         if compaction.base_index > self.state.base_index {
             self.state.base_index = compaction.base_index;
@@ -220,8 +220,8 @@ impl<V: Volume> Log<V> {
         self.segments.iter().map(|segment| segment.length).sum()
     }
 
-    fn check(&self) -> Result<(), Failure> {
-        if self.poisoned { Err(Failure::Poisoned { path: self.volume.path("") }) } else { Ok(()) }
+    fn check(&self) -> Result<(), ReplicaError> {
+        if self.poisoned { Err(ReplicaError::Poisoned { path: self.volume.path("") }) } else { Ok(()) }
     }
 
     fn current(&self) -> Segment {
@@ -229,7 +229,7 @@ impl<V: Volume> Log<V> {
     }
 
     /// Starts a segment. Its file and header are durable before its first record is written.
-    fn begin_segment(&mut self, number: u64) -> Result<(), Failure> {
+    fn begin_segment(&mut self, number: u64) -> Result<(), ReplicaError> {
         let name = format::segment_name(number);
         let path = self.volume.path(&name);
         let header = Header { number, first_sequence: self.next_sequence, owner: self.owner.clone() }.encode();
@@ -244,7 +244,7 @@ impl<V: Volume> Log<V> {
         self.write_record(Kind::State, &payload)
     }
 
-    fn write_record(&mut self, kind: Kind, payload: &[u8]) -> Result<(), Failure> {
+    fn write_record(&mut self, kind: Kind, payload: &[u8]) -> Result<(), ReplicaError> {
         let current = self.current();
         let sequence = self.next_sequence;
         let record = format::encode_record(current.number, sequence, self.synced_sequence, kind, payload);
@@ -265,7 +265,7 @@ impl<V: Volume> Log<V> {
         Ok(())
     }
 
-    fn remove_segments(&mut self) -> Result<(), Failure> {
+    fn remove_segments(&mut self) -> Result<(), ReplicaError> {
         let base = self.state.base_index;
         let old = self.segments.len() - 1;
         let count = self.segments[..old].iter().take_while(|segment| segment.last_index <= base).count();

@@ -7,7 +7,7 @@ use proto::{
 };
 
 use crate::{
-    Failure, LogContents, Snapshots, Volume,
+    LogContents, ReplicaError, Snapshots, Volume,
     replica::{MEMBERS, REMOVED, VOTER},
 };
 
@@ -77,8 +77,8 @@ impl Recovered {
 /// crash, is removed: the leader sends it again.
 ///
 /// # Errors
-/// [`Failure::Contradiction`] if the log relies on a snapshot that isn't there, or on another one.
-pub fn recover<V: Volume>(contents: LogContents, snapshots: &mut Snapshots<V>) -> Result<Recovered, Failure> {
+/// [`ReplicaError::Contradiction`] if the log relies on a snapshot that isn't there, or on another one.
+pub fn recover<V: Volume>(contents: LogContents, snapshots: &mut Snapshots<V>) -> Result<Recovered, ReplicaError> {
     let LogContents { hard_state, configuration, base_index, base_term, snapshot: relied, entries } = contents;
     let mut recovered = Recovered { hard_state, configuration, snapshot: None, base_index, base_term, entries };
     for metadata in snapshots.list().to_vec() {
@@ -86,7 +86,7 @@ pub fn recover<V: Volume>(contents: LogContents, snapshots: &mut Snapshots<V>) -
             Some(term) if term == metadata.term => recovered.snapshot = Some(metadata),
             Some(term) if metadata.index <= recovered.hard_state.commit => {
                 let reason = "a snapshot and the log disagree on the term of a committed entry";
-                return Err(Failure::Contradiction { reason, left: metadata.term, right: term });
+                return Err(ReplicaError::Contradiction { reason, left: metadata.term, right: term });
             }
             None if metadata.index < base_index => {}
             Some(_) | None => snapshots.discard(&metadata)?,
@@ -96,7 +96,7 @@ pub fn recover<V: Volume>(contents: LogContents, snapshots: &mut Snapshots<V>) -
     let relied = relied.map_or(0, |snapshot| snapshot.index);
     if newest < base_index.max(relied) {
         let reason = "the log relies on a snapshot that is missing";
-        return Err(Failure::Contradiction { reason, left: relied, right: newest });
+        return Err(ReplicaError::Contradiction { reason, left: relied, right: newest });
     }
     // The commit index is written lazily; what a snapshot covers was committed.
     recovered.hard_state.commit = recovered.hard_state.commit.max(newest);

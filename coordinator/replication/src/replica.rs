@@ -9,8 +9,12 @@ use raft::{
     eraftpb::{Entry, EntryType, Message, MessageType},
 };
 
-use self::{held::Held, members::Members, reads::Reads, storage::MemoryStorage, timeout::Timeout, validate::Kind};
-use crate::{Committed, Compaction, Failure, Input, Outputs, Proposal, Recovered, Role, Settings, Trailing, Write};
+use self::{
+    held::UnpersistedSteps, members::Members, reads::Reads, storage::MemoryStorage, timeout::Timeout, validate::Kind,
+};
+use crate::{
+    Committed, Compaction, Input, Outputs, Proposal, Recovered, ReplicaError, Role, Settings, Trailing, Write,
+};
 
 mod batch;
 mod convert;
@@ -28,8 +32,8 @@ mod validate;
 
 pub(crate) use self::convert::{MEMBERS, REMOVED, VOTER};
 pub use self::{
-    members::{JoinState, Unchanged},
-    validate::Refused,
+    members::{JoinState, MembershipError},
+    validate::PeerMessageError,
 };
 
 /// The heartbeat interval, in ticks; the heartbeat carries commit indexes and reads.
@@ -37,7 +41,7 @@ const HEARTBEAT_TICKS: usize = 2;
 const MESSAGE_BYTES: u64 = 1 << 20;
 const INFLIGHT_MESSAGES: usize = 256;
 const UNCOMMITTED_BYTES: u64 = 64 << 20;
-const COMMITTED_BYTES_A_READY: u64 = 4 << 20;
+const MAX_COMMITTED_BYTES_PER_READY: u64 = 4 << 20;
 /// Ticks that a changed commit index waits for another write before it is written on its own.
 const LAZY_COMMIT_TICKS: u64 = 10;
 
@@ -53,7 +57,7 @@ pub struct Replica {
     /// Index -> (term, id) of this replica's own proposals that are in the log and not yet decided.
     undecided: BTreeMap<u64, (u64, u64)>,
     reads: Reads,
-    held: Held,
+    held: UnpersistedSteps,
     timeout: Timeout,
     /// The hard state last handed to the log, and the tick since which it is out of date.
     written: HardState,
@@ -80,7 +84,7 @@ impl Replica {
     ///
     /// # Errors
     /// If what was recovered contradicts itself, or `settings.id` is no member.
-    pub fn new(settings: Settings, recovered: Recovered) -> Result<Replica, Failure> {
+    pub fn new(settings: Settings, recovered: Recovered) -> Result<Replica, ReplicaError> {
         check_recovered(&settings, &recovered)?;
         let applied = recovered.snapshot.as_ref().map_or(recovered.base_index, |snapshot| snapshot.index);
         let members = Members::new(recovered.configuration.clone());
@@ -102,13 +106,13 @@ impl Replica {
             max_size_per_msg: MESSAGE_BYTES,
             max_inflight_msgs: INFLIGHT_MESSAGES,
             max_uncommitted_size: UNCOMMITTED_BYTES,
-            max_committed_size_per_ready: COMMITTED_BYTES_A_READY,
+            max_committed_size_per_ready: MAX_COMMITTED_BYTES_PER_READY,
             ..Config::default()
         };
         let storage = MemoryStorage::new(recovered);
         let logger = logger::logger(settings.log.clone());
         let node = RawNode::new(&config, storage, &logger)
-            .map_err(|source| Failure::Consensus { source: Box::new(source) })?;
+            .map_err(|source| ReplicaError::Consensus { source: Box::new(source) })?;
         let mut replica = Replica {
             node,
             id: settings.id,
@@ -118,7 +122,7 @@ impl Replica {
             proposals: Vec::new(),
             undecided: BTreeMap::new(),
             reads: Reads::new(settings.id, settings.boot, election as u64),
-            held: Held::default(),
+            held: UnpersistedSteps::default(),
             timeout: Timeout::new(settings.seed, election),
             written,
             unwritten_since: None,
@@ -140,7 +144,7 @@ impl Replica {
     ///
     /// # Errors
     /// A message that no healthy peer sends is refused and changes nothing; all other inputs are taken.
-    pub fn step(&mut self, input: Input) -> Result<(), Refused> {
+    pub fn step(&mut self, input: Input) -> Result<(), PeerMessageError> {
         match input {
             Input::Tick => self.tick(),
             Input::Message(message) => self.receive(message)?,
@@ -168,7 +172,7 @@ impl Replica {
     ///
     /// # Errors
     /// The refusal that `step` would return.
-    pub fn check(&self, message: &PeerMessage) -> Result<(), Refused> {
+    pub fn check(&self, message: &PeerMessage) -> Result<(), PeerMessageError> {
         self.examine(message).map(|_| ())
     }
 
@@ -209,10 +213,10 @@ impl Replica {
             self.node.tick();
             self.timeout.ticked(&self.node);
         }
-        self.tend_members();
+        self.tick_members();
     }
 
-    fn receive(&mut self, message: PeerMessage) -> Result<(), Refused> {
+    fn receive(&mut self, message: PeerMessage) -> Result<(), PeerMessageError> {
         if let Some(kind) = self.examine(&message)? {
             self.heard.insert(message.from, self.ticks);
             if kind.has_durable_term() {
@@ -230,7 +234,7 @@ impl Replica {
     }
 
     /// Validates a message and returns its kind; `None` if the message is stale.
-    fn examine(&self, message: &PeerMessage) -> Result<Option<Kind>, Refused> {
+    fn examine(&self, message: &PeerMessage) -> Result<Option<Kind>, PeerMessageError> {
         let kind = validate::check(message, self.id, &self.members.configuration.removed)?;
         let installing = self.installing.is_some();
         let current = validate::check_against(message, kind, &self.node, self.held.must_sync(), installing)?;
@@ -443,8 +447,8 @@ impl Replica {
 }
 
 /// Refuses a recovered state that would make raft-rs panic.
-fn check_recovered(settings: &Settings, recovered: &Recovered) -> Result<(), Failure> {
-    let contradiction = |reason, left, right| Err(Failure::Contradiction { reason, left, right });
+fn check_recovered(settings: &Settings, recovered: &Recovered) -> Result<(), ReplicaError> {
+    let contradiction = |reason, left, right| Err(ReplicaError::Contradiction { reason, left, right });
     let configuration = &recovered.configuration;
     if validate::check_configuration(configuration, settings.id).is_err() {
         return contradiction("the member isn't part of its own group", settings.id, configuration.voters.len() as u64);

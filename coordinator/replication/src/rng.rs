@@ -7,11 +7,11 @@ use rand_xoshiro::{
 
 /// SplitMix64 (Steele, Lea, Flood 2014): small, and good enough to spread timeouts and faults.
 #[derive(Clone, Debug)]
-pub(crate) struct Draw(SplitMix64);
+pub(crate) struct SeededRng(SplitMix64);
 
-impl Draw {
-    pub(crate) fn new(seed: u64) -> Draw {
-        Draw(SplitMix64::seed_from_u64(seed))
+impl SeededRng {
+    pub(crate) fn new(seed: u64) -> SeededRng {
+        SeededRng(SplitMix64::seed_from_u64(seed))
     }
 
     pub(crate) fn next(&mut self) -> u64 {

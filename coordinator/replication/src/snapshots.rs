@@ -12,7 +12,7 @@ use std::{fs::File, io::Read, path::PathBuf};
 use proto::internal::{Configuration, SnapshotMetadata};
 
 use crate::{
-    Failure, FileVolume, Volume,
+    FileVolume, ReplicaError, Volume,
     volume::{failed, settle, sync_failed},
 };
 
@@ -24,7 +24,7 @@ const FOOTER_BYTES: u64 = 16;
 const PIECE_BYTES: usize = 1 << 20;
 const UNFINISHED: &str = ".new";
 /// The number of snapshots kept: one may still be in transfer to a follower while the next is made.
-const KEPT: usize = 2;
+const RETAINED_SNAPSHOTS: usize = 2;
 
 /// The snapshots on a volume of their own.
 #[derive(Debug)]
@@ -55,8 +55,8 @@ impl<V: Volume> Snapshots<V> {
     /// Opens the volume, syncs it, drops the page cache, removes what is unfinished and reads the footers.
     ///
     /// # Errors
-    /// [`Failure::Corrupt`] for a damaged footer; contents are verified when they are loaded.
-    pub fn open(mut volume: V) -> Result<Snapshots<V>, Failure> {
+    /// [`ReplicaError::Corrupt`] for a damaged footer; contents are verified when they are loaded.
+    pub fn open(mut volume: V) -> Result<Snapshots<V>, ReplicaError> {
         let names = settle(&mut volume)?;
         let mut snapshots = Snapshots { volume, stored: Vec::new(), begun: 0 };
         for name in &names {
@@ -77,19 +77,19 @@ impl<V: Volume> Snapshots<V> {
     }
 
     /// Begins a snapshot of this member's own state.
-    pub fn begin(&mut self, index: u64, term: u64, members: &Configuration) -> Result<IncomingSnapshot, Failure> {
+    pub fn begin(&mut self, index: u64, term: u64, members: &Configuration) -> Result<IncomingSnapshot, ReplicaError> {
         let metadata = SnapshotMetadata { index, term, configuration: Some(members.clone()), size: 0, checksum: 0 };
         self.begin_file(metadata, None)
     }
 
     /// Begins to receive a snapshot that a leader announced.
-    pub fn receive(&mut self, announced: &SnapshotMetadata) -> Result<IncomingSnapshot, Failure> {
+    pub fn receive(&mut self, announced: &SnapshotMetadata) -> Result<IncomingSnapshot, ReplicaError> {
         let metadata = SnapshotMetadata { size: 0, checksum: 0, ..announced.clone() };
         self.begin_file(metadata, Some(announced.clone()))
     }
 
     /// Adds bytes at the end. After a failure the snapshot is removed.
-    pub fn write(&mut self, incoming: &mut IncomingSnapshot, bytes: &[u8]) -> Result<(), Failure> {
+    pub fn write(&mut self, incoming: &mut IncomingSnapshot, bytes: &[u8]) -> Result<(), ReplicaError> {
         self.append(&incoming.name, bytes)?;
         incoming.metadata.size += bytes.len() as u64;
         incoming.metadata.checksum = crc32c::crc32c_append(incoming.metadata.checksum, bytes);
@@ -99,15 +99,15 @@ impl<V: Volume> Snapshots<V> {
     /// Makes the snapshot durable under its final name, and returns its metadata.
     ///
     /// # Errors
-    /// [`Failure::SnapshotDamaged`] if it isn't what was announced; it is removed then.
-    pub fn finish(&mut self, incoming: IncomingSnapshot) -> Result<SnapshotMetadata, Failure> {
+    /// [`ReplicaError::SnapshotDamaged`] if it isn't what was announced; it is removed then.
+    pub fn finish(&mut self, incoming: IncomingSnapshot) -> Result<SnapshotMetadata, ReplicaError> {
         let IncomingSnapshot { name, metadata, announced } = incoming;
         if let Some(announced) = announced
             && (announced.size, announced.checksum) != (metadata.size, metadata.checksum)
         {
             self.remove(&name)?;
             let reason = if announced.size == metadata.size { "its checksum is wrong" } else { "its size is wrong" };
-            return Err(Failure::SnapshotDamaged { index: metadata.index, reason });
+            return Err(ReplicaError::SnapshotDamaged { index: metadata.index, reason });
         }
         let footer = encode_footer(&metadata);
         let path = self.volume.path(&name);
@@ -122,7 +122,7 @@ impl<V: Volume> Snapshots<V> {
     }
 
     /// Deletes an unfinished snapshot.
-    pub fn abandon(&mut self, incoming: IncomingSnapshot) -> Result<(), Failure> {
+    pub fn abandon(&mut self, incoming: IncomingSnapshot) -> Result<(), ReplicaError> {
         self.remove(&incoming.name)
     }
 
@@ -133,7 +133,7 @@ impl<V: Volume> Snapshots<V> {
         term: u64,
         members: &Configuration,
         chunks: impl IntoIterator<Item = C>,
-    ) -> Result<SnapshotMetadata, Failure> {
+    ) -> Result<SnapshotMetadata, ReplicaError> {
         let mut incoming = self.begin(index, term, members)?;
         for chunk in chunks {
             self.write(&mut incoming, chunk.as_ref())?;
@@ -142,7 +142,7 @@ impl<V: Volume> Snapshots<V> {
     }
 
     /// The whole content, verified.
-    pub fn load(&self, metadata: &SnapshotMetadata) -> Result<Vec<u8>, Failure> {
+    pub fn load(&self, metadata: &SnapshotMetadata) -> Result<Vec<u8>, ReplicaError> {
         let mut content = Vec::with_capacity(metadata.size as usize);
         while (content.len() as u64) < metadata.size {
             let piece = self.read(metadata, content.len() as u64, PIECE_BYTES)?;
@@ -153,7 +153,7 @@ impl<V: Volume> Snapshots<V> {
         }
         if content.len() as u64 != metadata.size || crc32c::crc32c(&content) != metadata.checksum {
             let path = self.volume.path(&snapshot_name(metadata));
-            return Err(Failure::Corrupt { path, offset: 0, reason: "the content doesn't fit its checksum" });
+            return Err(ReplicaError::Corrupt { path, offset: 0, reason: "the content doesn't fit its checksum" });
         }
         Ok(content)
     }
@@ -162,10 +162,10 @@ impl<V: Volume> Snapshots<V> {
     /// does that.
     ///
     /// # Errors
-    /// [`Failure::SnapshotMissing`] once it was pruned.
-    pub fn read(&self, metadata: &SnapshotMetadata, offset: u64, length: usize) -> Result<Vec<u8>, Failure> {
+    /// [`ReplicaError::SnapshotMissing`] once it was pruned.
+    pub fn read(&self, metadata: &SnapshotMetadata, offset: u64, length: usize) -> Result<Vec<u8>, ReplicaError> {
         if !self.stored.iter().any(|stored| (stored.index, stored.term) == (metadata.index, metadata.term)) {
-            return Err(Failure::SnapshotMissing { index: metadata.index });
+            return Err(ReplicaError::SnapshotMissing { index: metadata.index });
         }
         let length = length.min(usize::try_from(metadata.size.saturating_sub(offset)).unwrap_or(usize::MAX));
         let name = snapshot_name(metadata);
@@ -174,9 +174,9 @@ impl<V: Volume> Snapshots<V> {
 
     /// Deletes old snapshots. The newest two up to `durable_index` (which the log has durably recorded) are kept, and
     /// so are all later snapshots, which may still have to be installed.
-    pub fn prune(&mut self, durable_index: u64) -> Result<(), Failure> {
+    pub fn prune(&mut self, durable_index: u64) -> Result<(), ReplicaError> {
         let relied = self.stored.iter().filter(|metadata| metadata.index <= durable_index).count();
-        let old: Vec<SnapshotMetadata> = self.stored.drain(..relied.saturating_sub(KEPT)).collect();
+        let old: Vec<SnapshotMetadata> = self.stored.drain(..relied.saturating_sub(RETAINED_SNAPSHOTS)).collect();
         for metadata in old {
             self.remove(&snapshot_name(&metadata))?;
         }
@@ -184,7 +184,7 @@ impl<V: Volume> Snapshots<V> {
     }
 
     /// Removes a snapshot that the log doesn't know.
-    pub(crate) fn discard(&mut self, metadata: &SnapshotMetadata) -> Result<(), Failure> {
+    pub(crate) fn discard(&mut self, metadata: &SnapshotMetadata) -> Result<(), ReplicaError> {
         self.stored.retain(|stored| stored != metadata);
         self.remove(&snapshot_name(metadata))
     }
@@ -203,7 +203,7 @@ impl<V: Volume> Snapshots<V> {
         &mut self,
         metadata: SnapshotMetadata,
         announced: Option<SnapshotMetadata>,
-    ) -> Result<IncomingSnapshot, Failure> {
+    ) -> Result<IncomingSnapshot, ReplicaError> {
         self.begun += 1;
         let name = format!("incoming-{}{UNFINISHED}", self.begun);
         self.volume.create(&name).map_err(failed("create", self.volume.path(&name)))?;
@@ -211,7 +211,7 @@ impl<V: Volume> Snapshots<V> {
     }
 
     /// A file that can't be written is removed, or it would keep a full disk full.
-    fn append(&mut self, name: &str, bytes: &[u8]) -> Result<(), Failure> {
+    fn append(&mut self, name: &str, bytes: &[u8]) -> Result<(), ReplicaError> {
         let written = self.volume.append(name, bytes);
         if written.is_err() {
             // The removal may well fail too; the next start does it then.
@@ -220,15 +220,15 @@ impl<V: Volume> Snapshots<V> {
         written.map_err(failed("write", self.volume.path(name)))
     }
 
-    fn remove(&mut self, name: &str) -> Result<(), Failure> {
+    fn remove(&mut self, name: &str) -> Result<(), ReplicaError> {
         self.volume.remove(name).map_err(failed("remove", self.volume.path(name)))
     }
 
-    fn read_footer(&self, name: &str) -> Result<SnapshotMetadata, Failure> {
+    fn read_footer(&self, name: &str) -> Result<SnapshotMetadata, ReplicaError> {
         let path = self.volume.path(name);
         let length = self.volume.length(name).map_err(failed("measure", path.clone()))?;
         let read = |offset, bytes| self.volume.read(name, offset, bytes).map_err(failed("read", path.clone()));
-        let corrupt = |offset, reason| Failure::Corrupt { path: path.clone(), offset, reason };
+        let corrupt = |offset, reason| ReplicaError::Corrupt { path: path.clone(), offset, reason };
         let at = length.checked_sub(FOOTER_BYTES).ok_or(corrupt(0, "it is too short for a snapshot"))?;
         let footer = read(at, FOOTER_BYTES as usize)?;
         let damaged = || corrupt(at, "the footer is damaged");
@@ -264,8 +264,8 @@ impl Snapshots<FileVolume> {
     /// Opens the content of a stored snapshot.
     ///
     /// # Errors
-    /// [`Failure::Io`], if it is gone already.
-    pub fn open_content(&self, metadata: &SnapshotMetadata) -> Result<SnapshotContent, Failure> {
+    /// [`ReplicaError::Io`], if it is gone already.
+    pub fn open_content(&self, metadata: &SnapshotMetadata) -> Result<SnapshotContent, ReplicaError> {
         let path = self.volume.path(&snapshot_name(metadata));
         let file = File::open(&path).map_err(failed("open", path.clone()))?;
         Ok(SnapshotContent { path, file, left: metadata.size, checksum: 0, expected: metadata.checksum })
@@ -276,15 +276,15 @@ impl SnapshotContent {
     /// Reads the next `length` bytes; fewer at the end, and none after it.
     ///
     /// # Errors
-    /// [`Failure::Corrupt`] with the last bytes, if all together aren't what was stored.
-    pub fn next(&mut self, length: u64) -> Result<Vec<u8>, Failure> {
+    /// [`ReplicaError::Corrupt`] with the last bytes, if all together aren't what was stored.
+    pub fn next(&mut self, length: u64) -> Result<Vec<u8>, ReplicaError> {
         let mut bytes = vec![0; length.min(self.left) as usize];
         self.file.read_exact(&mut bytes).map_err(failed("read", self.path.clone()))?;
         self.left -= bytes.len() as u64;
         self.checksum = crc32c::crc32c_append(self.checksum, &bytes);
         if self.left == 0 && self.checksum != self.expected {
             let reason = "the content doesn't fit its checksum";
-            return Err(Failure::Corrupt { path: self.path.clone(), offset: 0, reason });
+            return Err(ReplicaError::Corrupt { path: self.path.clone(), offset: 0, reason });
         }
         Ok(bytes)
     }

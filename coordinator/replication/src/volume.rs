@@ -2,7 +2,7 @@
 
 use std::{io, path::PathBuf};
 
-use crate::Failure;
+use crate::ReplicaError;
 
 mod file;
 mod memory;
@@ -39,7 +39,7 @@ pub trait Volume {
 
 /// Syncs every file and the directory, then drops the page cache, so that later reads return only durable data. After a
 /// crash of the process, the cache may hold data that never reached the disk.
-pub(crate) fn settle<V: Volume>(volume: &mut V) -> Result<Vec<String>, Failure> {
+pub(crate) fn settle<V: Volume>(volume: &mut V) -> Result<Vec<String>, ReplicaError> {
     let names = volume.names().map_err(failed("list", volume.path("")))?;
     for name in &names {
         volume.sync(name).map_err(sync_failed(volume.path(name)))?;
@@ -52,21 +52,21 @@ pub(crate) fn settle<V: Volume>(volume: &mut V) -> Result<Vec<String>, Failure> 
 }
 
 /// Reads a whole file.
-pub(crate) fn read_whole<V: Volume>(volume: &V, name: &str) -> Result<Vec<u8>, Failure> {
+pub(crate) fn read_whole<V: Volume>(volume: &V, name: &str) -> Result<Vec<u8>, ReplicaError> {
     let length = volume.length(name).map_err(failed("measure", volume.path(name)))?;
     let bytes = volume.read(name, 0, length as usize).map_err(failed("read", volume.path(name)))?;
     if bytes.len() as u64 == length {
         Ok(bytes)
     } else {
         let source = io::Error::from(io::ErrorKind::UnexpectedEof);
-        Err(Failure::Io { doing: "read", path: volume.path(name), source })
+        Err(ReplicaError::Io { doing: "read", path: volume.path(name), source })
     }
 }
 
-pub(crate) fn failed(doing: &'static str, path: PathBuf) -> impl FnOnce(io::Error) -> Failure {
-    move |source| Failure::Io { doing, path, source }
+pub(crate) fn failed(doing: &'static str, path: PathBuf) -> impl FnOnce(io::Error) -> ReplicaError {
+    move |source| ReplicaError::Io { doing, path, source }
 }
 
-pub(crate) fn sync_failed(path: PathBuf) -> impl FnOnce(io::Error) -> Failure {
-    move |source| Failure::Sync { path, source }
+pub(crate) fn sync_failed(path: PathBuf) -> impl FnOnce(io::Error) -> ReplicaError {
+    move |source| ReplicaError::Sync { path, source }
 }

@@ -12,7 +12,7 @@ use proto::{
     v1::{self, RoleBinding, SecretGrant, UserRole},
 };
 
-use crate::{State, snapshot::Malformed, view::timestamp};
+use crate::{State, snapshot::SnapshotError, view::timestamp};
 
 /// The prefix that marks the subject of a role binding as a group.
 const GROUP: &str = "group:";
@@ -243,11 +243,11 @@ impl Access {
         }
     }
 
-    pub fn read(header: state_header::Access) -> Result<Self, Malformed> {
+    pub fn read(header: state_header::Access) -> Result<Self, SnapshotError> {
         let mut access = Self::default();
         for token in header.tokens {
             let secret_hash =
-                <[u8; 32]>::try_from(&token.secret_hash[..]).map_err(|_| Malformed("a hash isn't 32 bytes"))?;
+                <[u8; 32]>::try_from(&token.secret_hash[..]).map_err(|_| SnapshotError("a hash isn't 32 bytes"))?;
             let role = token.role();
             let read = Token {
                 secret_hash,

@@ -30,7 +30,7 @@ mod stream;
 mod submit;
 mod timers;
 
-pub use restore::{Given, Interrupted};
+pub use restore::{HighestIds, Interrupted};
 pub(crate) use retry::ordinals_in;
 pub use schedules::{SLOT_AHEAD_MS, check_schedule_name};
 
@@ -40,7 +40,7 @@ use proto::internal::{Mark, NoteRefusal, OrdinalRange, Request, command::Command
 
 use crate::{
     Event, Feature, Outcome, Rejection, State,
-    job::{Moment, Span},
+    job::{OptionalTime, Span},
 };
 
 /// The application of one entry.
@@ -321,7 +321,7 @@ impl<'s> Step<'s> {
             if ends_now {
                 job.end(*wall_ms, if *rules >= Feature::LogTime.since() { *time_ms } else { 0 });
             } else if !ended {
-                (job.ended_ms, job.ended_s) = (Moment::NONE, 0);
+                (job.ended_ms, job.ended_s) = (OptionalTime::NONE, 0);
             }
             indexes.set_ready(id, job, job.ready());
             indexes.set_open(id, job, !ended);
@@ -351,7 +351,7 @@ impl<'s> Step<'s> {
             }
             if ends_now {
                 self.state.post_job_end(id);
-                self.tell_dependents(id);
+                self.update_dependents(id);
             }
         }
     }

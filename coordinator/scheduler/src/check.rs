@@ -16,7 +16,7 @@ use crate::{
     memory::footprint,
     owners::{Holdings, bytes_of},
     queue::Load,
-    session::Holds,
+    session::SessionHoldings,
     shape::Shape,
 };
 
@@ -44,8 +44,8 @@ fn holds(invariant: &'static str, condition: bool, detail: impl Fn() -> String) 
 
 /// Totals recomputed from the records, job by job.
 #[derive(Default)]
-struct Census {
-    sessions: BTreeMap<u64, Holds>,
+struct RecomputedTotals {
+    sessions: BTreeMap<u64, SessionHoldings>,
     /// The loads, by queue and owner.
     loads: BTreeMap<(Arc<str>, Arc<str>), Load>,
     timers: BTreeSet<(u64, u64, u32)>,
@@ -75,7 +75,7 @@ impl State {
     /// Checks every invariant, in time proportional to the state: for tests, simulations and doubts.
     pub fn check(&self) -> Result<(), Violation> {
         let newest = self.removed_newest().map(|(owner, job)| (owner.clone(), *job)).collect();
-        let mut census = Census { newest, ..Census::default() };
+        let mut census = RecomputedTotals { newest, ..RecomputedTotals::default() };
         for (id, job) in self.jobs.iter() {
             self.check_job(id, job, &mut census)?;
             self.check_gang(id, job)?;
@@ -88,7 +88,7 @@ impl State {
         self.check_tables(&census)
     }
 
-    fn check_job(&self, id: u64, job: &Job, census: &mut Census) -> Result<(), Violation> {
+    fn check_job(&self, id: u64, job: &Job, census: &mut RecomputedTotals) -> Result<(), Violation> {
         let counts = &job.counts;
         let at = |what: &str| format!("job {id}: {what}: {counts:?}");
         equal("a job's counts add up to its size", &counts.total(), &job.tasks.count())?;
@@ -227,7 +227,7 @@ impl State {
         Ok(())
     }
 
-    fn check_sessions(&self, census: &Census) -> Result<(), Violation> {
+    fn check_sessions(&self, census: &RecomputedTotals) -> Result<(), Violation> {
         for (id, session) in &self.sessions {
             let expected = census.sessions.get(id).cloned().unwrap_or_default();
             equal("a session's holdings agree with the records", &session.holds, &expected)?;
@@ -245,7 +245,7 @@ impl State {
         holds("no lease outlives its session", dead.is_none(), || format!("session {dead:?}"))
     }
 
-    fn check_indexes(&self, census: &Census) -> Result<(), Violation> {
+    fn check_indexes(&self, census: &RecomputedTotals) -> Result<(), Violation> {
         let indexes = &self.indexes;
         let ready: BTreeMap<Bucket, BTreeSet<QueuePosition>> =
             indexes.ready.iter().map(|(bucket, line)| (bucket.clone(), line.iter().collect())).collect();
@@ -272,7 +272,7 @@ impl State {
         equal("sums agree with the jobs", &sums, &(census.unended, census.unpublished, census.spec_bytes))
     }
 
-    fn check_history(&self, census: &Census) -> Result<(), Violation> {
+    fn check_history(&self, census: &RecomputedTotals) -> Result<(), Violation> {
         let history = &self.history;
         let count = history.segments.len();
         let written = |id: u64| history.cuts.contains_key(&id) || history.part.is_some_and(|part| part.job == id);
@@ -305,7 +305,7 @@ impl State {
         Ok(())
     }
 
-    fn check_tables(&self, census: &Census) -> Result<(), Violation> {
+    fn check_tables(&self, census: &RecomputedTotals) -> Result<(), Violation> {
         for (name, license) in &self.licenses.by_name {
             let used = census.licenses.get(name).copied().unwrap_or_default();
             equal("a license's use agrees with the leases", &license.used, &used)?;

@@ -5,7 +5,7 @@ use bytes::BufMut;
 use crate::{
     Applied, Outcome, Rejection, ScheduleOutcome,
     job::{Job, Jobs},
-    outcome::{Decided, End, Event, SessionEnd},
+    outcome::{End, Event, SessionEnd, StreamDecision},
 };
 
 /// The digest after an entry, from the one before it.
@@ -105,12 +105,12 @@ fn put_outcome(bytes: &mut Vec<u8>, outcome: &Result<Outcome, Rejection>) {
             bytes.put_u8(u8::from(*whole));
             for one in decided {
                 match one {
-                    Decided::Jobs { first, count, job } => {
+                    StreamDecision::Jobs { first, count, job } => {
                         bytes.put_u64_le(*first);
                         bytes.put_u32_le(*count);
                         bytes.put_u64_le(*job);
                     }
-                    Decided::Refused { sequence, refusal } => {
+                    StreamDecision::Refused { sequence, refusal } => {
                         bytes.put_u64_le(*sequence);
                         bytes.put_i32_le(refusal.code);
                     }

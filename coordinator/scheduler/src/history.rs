@@ -70,12 +70,12 @@ pub(crate) struct Cut {
 pub(crate) struct Part {
     pub job: u64,
     pub first_segment: u32,
-    pub next: Next,
+    pub next: NextPart,
 }
 
 /// The next part of a job to write: its chunks of tasks from a number on, then its outputs from an ordinal on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Next {
+pub(crate) enum NextPart {
     Chunk(u32),
     Output(u32),
 }

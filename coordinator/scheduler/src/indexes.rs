@@ -333,7 +333,7 @@ mod tests {
     use proto::internal::JobSubmission;
 
     use super::*;
-    use crate::job::Asked;
+    use crate::job::HasJobTerms;
 
     #[test]
     fn terms_that_a_job_has_replaced_do_not_pile_up() {

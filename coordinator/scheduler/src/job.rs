@@ -28,15 +28,15 @@ use proto::v1::{Cause, DependencyCondition, IndexRange, JobState};
 pub use self::jobs::Tombstone;
 pub(crate) use self::{
     array::Array,
-    attempt_records::{AttemptRecords, Fact},
+    attempt_records::{AttemptRecords, EndedAttempt},
     failures::{Failures, Group},
     gang::{Gang, NodeEnd},
     jobs::Jobs,
-    moment::Moment,
+    moment::OptionalTime,
     outputs::{Outputs, Published},
     published_keys::PublishedKeys,
     record::{Kill, Lease, Phase, Publication, Record},
-    settings::{Asked, JobSettings, Rule, admit_terms, admit_time_limit, backoff_of},
+    settings::{HasJobTerms, JobSettings, Rule, admit_terms, admit_time_limit, backoff_of},
     span::Span,
     tasks::{CHUNK, Chunk, TaskPhase, Tasks},
     text::Text,
@@ -58,9 +58,9 @@ pub(crate) struct Job {
     /// Wall clock at its submit.
     pub created_ms: i64,
     /// Start of the first attempt that is known to have started, as its worker said.
-    pub started_ms: Moment,
+    pub started_ms: OptionalTime,
     /// Wall clock at its end; present exactly while it is ended.
-    pub ended_ms: Moment,
+    pub ended_ms: OptionalTime,
     /// Log time at its end, in seconds, rounded up; 0 under rules that don't ask for it, and while it hasn't ended.
     pub ended_s: u32,
     /// Highest attempt number of any of its tasks.
@@ -70,7 +70,7 @@ pub(crate) struct Job {
     /// Whether the job's dependencies were met, and its start time has come. This is never reset.
     pub released: bool,
     /// Fields that most jobs don't need.
-    pub extra: Option<Box<Extra>>,
+    pub extra: Option<Box<RareFields>>,
     /// Derived: what the indexes currently hold for this job.
     pub indexed: Indexed,
 }
@@ -151,7 +151,7 @@ impl Runs {
 
 /// Fields that most jobs don't need, boxed to keep [`Job`] small.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Extra {
+pub(crate) struct RareFields {
     /// The array's ranges; absent for a plain job.
     pub ranges: Option<Array>,
     pub after: Vec<Edge>,
@@ -278,7 +278,7 @@ pub(crate) struct Indexed {
 impl Job {
     pub fn ranges(&self) -> &[IndexRange] {
         match self.extra.as_deref() {
-            Some(Extra { ranges: Some(array), .. }) => array.ranges(),
+            Some(RareFields { ranges: Some(array), .. }) => array.ranges(),
             _ => &PLAIN,
         }
     }
@@ -286,7 +286,7 @@ impl Job {
     /// The index of a task.
     pub fn index_of(&self, ordinal: u32) -> Option<u64> {
         match self.extra.as_deref() {
-            Some(Extra { ranges: Some(array), .. }) => array.index_of(ordinal),
+            Some(RareFields { ranges: Some(array), .. }) => array.index_of(ordinal),
             _ => (ordinal == 0).then_some(0),
         }
     }
@@ -311,7 +311,7 @@ impl Job {
         [due(0, self.terms.queue_time_limit_ms), due(1, self.terms.total_time_limit_ms), barrier]
     }
 
-    pub fn extra_mut(&mut self) -> &mut Extra {
+    pub fn extra_mut(&mut self) -> &mut RareFields {
         self.extra.get_or_insert_default()
     }
 
@@ -375,7 +375,7 @@ impl Job {
     }
 
     /// Writes down the end of an attempt. Its detail is dropped when the job has used up its share.
-    pub fn record_fact(&mut self, ordinal: u32, mut fact: Fact) {
+    pub fn record_fact(&mut self, ordinal: u32, mut fact: EndedAttempt) {
         if !fact.detail.is_empty() {
             let extra = self.extra_mut();
             let bytes = fact.detail.len() as u32;
@@ -389,11 +389,11 @@ impl Job {
         self.tasks.append_fact(ordinal, created, &fact);
     }
 
-    pub fn newest_fact(&self, ordinal: u32) -> Option<Fact> {
+    pub fn newest_fact(&self, ordinal: u32) -> Option<EndedAttempt> {
         self.tasks.newest_fact(ordinal, self.created_ms)
     }
 
-    pub fn facts(&self, ordinal: u32) -> Vec<Fact> {
+    pub fn facts(&self, ordinal: u32) -> Vec<EndedAttempt> {
         self.tasks.facts(ordinal, self.created_ms)
     }
 

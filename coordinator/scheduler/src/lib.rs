@@ -45,14 +45,14 @@ mod usage;
 mod view;
 
 pub use access::{Revocations, TOKEN, Visibility, token_id, token_identity};
-pub use apply::{Given, Interrupted, SLOT_AHEAD_MS, check_schedule_name, name_of, request_of};
+pub use apply::{HighestIds, Interrupted, SLOT_AHEAD_MS, check_schedule_name, name_of, request_of};
 pub use check::Violation;
 pub use explain::Pool;
 pub use history::{Archive, Detail, Segment, Segments};
 pub use job::Tombstone;
 pub use memory::Memory;
-pub use outbox::{Notice, Outbox, Unsent};
-pub use outcome::{Applied, Decided, End, Event, Outcome, SessionEnd, Verdict};
+pub use outbox::{Notice, Outbox, UnsentEnd};
+pub use outcome::{Applied, End, Event, Outcome, SessionEnd, StreamDecision, Verdict};
 pub use owners::{Holdings, share};
 pub use plan::{
     Cursor, Deferred, Demand, GangDemand, Holders, Locality, Offer, Plan, WantedLaunch, plan, plan_near, plan_with,
@@ -65,7 +65,7 @@ pub use requirements::QUEUE_LABEL;
 use reservations::GangReservation;
 pub use rules::{Feature, NEWEST_RULES, OLDEST_RULES};
 pub use schedules::ScheduleOutcome;
-pub use snapshot::Malformed;
+pub use snapshot::SnapshotError;
 pub use state::State;
 pub use view::{
     Backlog, Grouping, Instruction, JobFilter, JobSubmissionView, LogLocation, Page, SessionView, TimelineQuery,

@@ -11,7 +11,7 @@ use imbl::{OrdMap, Vector};
 use proto::internal::{SetOutbox, StateOutbox};
 
 use crate::{
-    Feature, Malformed, Outcome, State,
+    Feature, Outcome, SnapshotError, State,
     apply::{Step, ordinals_in},
     job::{Job, Span, TaskPhase, Tasks},
     limits,
@@ -20,11 +20,11 @@ use crate::{
 /// The label, name and value, with which a job asks for the ends of its tasks to be sent too.
 const TASKS_LABEL: (&str, &str) = ("events", "tasks");
 /// Ends in one piece of a snapshot.
-const ENDS_IN_A_PIECE: usize = 65_536;
+const ENDS_PER_PIECE: usize = 65_536;
 
 /// An end that waits in the outbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Unsent {
+pub struct UnsentEnd {
     /// The job's number.
     pub job: u64,
     /// The task's ordinal; absent for the end of the job itself.
@@ -35,7 +35,7 @@ pub struct Unsent {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Notice {
     /// A job or a task has ended.
-    End(Unsent),
+    End(UnsentEnd),
     /// A slot of a schedule got no run.
     Slot {
         /// The schedule's id.
@@ -45,8 +45,8 @@ pub enum Notice {
     },
 }
 
-impl From<Unsent> for Notice {
-    fn from(end: Unsent) -> Self {
+impl From<UnsentEnd> for Notice {
+    fn from(end: UnsentEnd) -> Self {
         Self::End(end)
     }
 }
@@ -64,7 +64,7 @@ pub struct Outbox {
 }
 
 /// A job's tasks before a change that ends some of a range.
-pub(crate) struct Before {
+pub(crate) struct TasksBeforeChange {
     job: u64,
     tasks: Tasks,
     unended: u32,
@@ -109,7 +109,7 @@ impl Outbox {
     }
 
     fn add_tasks(&mut self, job: u64, owner: Option<&Arc<str>>, ordinals: impl Iterator<Item = u32>, count: u32) {
-        let ends = ordinals.map(|ordinal| Unsent { job, task: Some(ordinal) });
+        let ends = ordinals.map(|ordinal| UnsentEnd { job, task: Some(ordinal) });
         self.add(owner, ends, count as usize, limits::UNSENT_TASK_ENDS);
     }
 
@@ -147,13 +147,13 @@ impl Outbox {
 
     /// The outbox's snapshot pieces. A never used outbox has none, so older releases can read that snapshot.
     pub(crate) fn pieces(&self) -> impl Iterator<Item = StateOutbox> + '_ {
-        let count = if *self == Self::default() { 0 } else { self.ends.len().div_ceil(ENDS_IN_A_PIECE).max(1) };
+        let count = if *self == Self::default() { 0 } else { self.ends.len().div_ceil(ENDS_PER_PIECE).max(1) };
         let mut ends = self.ends.iter();
         (0..count).map(move |_| {
             let mut piece =
                 StateOutbox { open: self.open, first: self.first, dropped: self.dropped, ..StateOutbox::default() };
             let mut numbers = BTreeMap::new();
-            for (end, owner) in ends.by_ref().take(ENDS_IN_A_PIECE) {
+            for (end, owner) in ends.by_ref().take(ENDS_PER_PIECE) {
                 let (job, task) = match *end {
                     Notice::End(end) => (end.job, end.task.map_or(0, |ordinal| ordinal + 1)),
                     Notice::Slot { schedule, run } => {
@@ -177,9 +177,9 @@ impl Outbox {
         })
     }
 
-    pub(crate) fn read(&mut self, piece: StateOutbox) -> Result<(), Malformed> {
+    pub(crate) fn read(&mut self, piece: StateOutbox) -> Result<(), SnapshotError> {
         if piece.jobs.len() != piece.tasks.len() || piece.first > u64::MAX / 2 {
-            return Err(Malformed("an outbox that no grid has written"));
+            return Err(SnapshotError("an outbox that no grid has written"));
         }
         (self.open, self.first, self.dropped) = (piece.open, piece.first, piece.dropped);
         let owners: Vec<Arc<str>> = piece.owners.into_iter().map(Arc::from).collect();
@@ -189,7 +189,7 @@ impl Outbox {
             let owner = numbers.next().and_then(|number| owners.get(number.checked_sub(1)? as usize));
             let notice = match slots.next_if_eq(&position) {
                 Some(_) => Notice::Slot { schedule: job, run: task },
-                None => Notice::End(Unsent { job, task: task.checked_sub(1) }),
+                None => Notice::End(UnsentEnd { job, task: task.checked_sub(1) }),
             };
             self.push(notice, owner);
         }
@@ -215,7 +215,7 @@ impl State {
     pub(crate) fn post_job_end(&mut self, id: u64) {
         if self.outbox.open {
             let owner = self.jobs.get(id).filter(|_| self.shares_outbox()).map(|job| &job.terms.owner);
-            self.outbox.add(owner, std::iter::once(Unsent { job: id, task: None }), 1, limits::UNSENT_ENDS);
+            self.outbox.add(owner, std::iter::once(UnsentEnd { job: id, task: None }), 1, limits::UNSENT_ENDS);
         }
     }
 
@@ -238,14 +238,14 @@ impl State {
     }
 
     /// The baseline that [`Self::post_ends_since`] compares with; absent if the ends of this job's tasks aren't sent.
-    pub(crate) fn before_ends(&self, id: u64) -> Option<Before> {
+    pub(crate) fn before_ends(&self, id: u64) -> Option<TasksBeforeChange> {
         let job = self.jobs.get(id).filter(|job| self.shares_outbox() && wants_task_ends(job))?;
-        Some(Before { job: id, tasks: job.tasks.clone(), unended: job.counts.unended() })
+        Some(TasksBeforeChange { job: id, tasks: job.tasks.clone(), unended: job.counts.unended() })
     }
 
     /// Posts the tasks that have ended since `before`, all of which lie in `span`.
-    pub(crate) fn post_ends_since(&mut self, before: Option<Before>, span: Span) {
-        let Some(Before { job: id, tasks, unended }) = before else { return };
+    pub(crate) fn post_ends_since(&mut self, before: Option<TasksBeforeChange>, span: Span) {
+        let Some(TasksBeforeChange { job: id, tasks, unended }) = before else { return };
         let job = self.jobs.get(id).expect("the job was there before");
         let count = unended - job.counts.unended();
         self.outbox.add_tasks(id, Some(&job.terms.owner), job.tasks.ended_since(&tasks, span), count);
@@ -274,9 +274,9 @@ mod tests {
     #[test]
     fn a_flood_of_tasks_leaves_room_for_jobs_and_survives_a_snapshot() {
         let mut outbox = Outbox { open: true, ..Outbox::default() };
-        let flood = (0..).map(|ordinal| Unsent { job: 1, task: Some(ordinal) });
+        let flood = (0..).map(|ordinal| UnsentEnd { job: 1, task: Some(ordinal) });
         outbox.add(None, flood, 100_000, 70_000);
-        outbox.add(Some(&"ann".into()), std::iter::once(Unsent { job: 1, task: None }), 1, limits::UNSENT_ENDS);
+        outbox.add(Some(&"ann".into()), std::iter::once(UnsentEnd { job: 1, task: None }), 1, limits::UNSENT_ENDS);
         assert_eq!((outbox.waiting(), outbox.dropped()), (70_001, 30_000));
         let mut read = Outbox::default();
         assert!(outbox.pieces().all(|piece| read.read(piece).is_ok()));
@@ -289,7 +289,7 @@ mod tests {
         let mut outbox = Outbox::default();
         let flood = |outbox: &mut Outbox, owner: &str| {
             let before = outbox.waiting();
-            outbox.add(Some(&owner.into()), std::iter::repeat(Unsent { job: 1, task: None }), 1_000, 100);
+            outbox.add(Some(&owner.into()), std::iter::repeat(UnsentEnd { job: 1, task: None }), 1_000, 100);
             outbox.waiting() - before
         };
         assert_eq!(["ann", "ann", "bob", "cat"].map(|owner| flood(&mut outbox, owner)), [50, 0, 25, 12]);

@@ -74,7 +74,7 @@ pub enum Outcome {
         /// must acknowledge answers first.
         whole: bool,
         /// The answers to the numbers that were asked, in their order.
-        decided: Vec<Decided>,
+        decided: Vec<StreamDecision>,
     },
     /// A license was set.
     License(String),
@@ -98,7 +98,7 @@ pub enum Outcome {
 
 /// Answers to jobs of a stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Decided {
+pub enum StreamDecision {
     /// `count` jobs from this number on became `job`, `job + 1`, ...
     Jobs {
         /// The first job's sequence number in the stream.

@@ -37,12 +37,12 @@ pub use self::machines::{Deferred, Demand};
 pub(crate) use self::preempt::{Claimant, Forecast};
 pub(crate) use self::reservations::{Barrier, Barriers};
 use self::{
-    gangs::{Gangs, Turn},
+    gangs::{GangOutcome, Gangs},
     lanes::{Head, Lane},
     preempt::Preempting,
     reservations::Reserving,
     spread::Spread,
-    worker::{Tenure, Worker},
+    worker::{Worker, WorkerLifetime},
 };
 use crate::{
     State,
@@ -160,7 +160,7 @@ fn run<'s>(mut planner: Planner<'s>, heard: &BTreeSet<u64>, joining: &'s [Worker
 }
 
 /// Tasks that a plan may grant though looking at the workers has used up its budget.
-const LEAST_GRANTS: usize = 64;
+const MIN_GRANTS: usize = 64;
 
 struct Planner<'s> {
     state: &'s State,
@@ -175,7 +175,7 @@ struct Planner<'s> {
     owners: BTreeMap<(&'s str, &'s str), Load>,
     /// Licenses that the plan has handed out.
     licenses: BTreeMap<&'s str, u64>,
-    taken: BTreeMap<u64, Taken>,
+    taken: BTreeMap<u64, JobGrants>,
     /// Candidate workers, by queue, requirements and index of the alternative shape.
     spreads: BTreeMap<(&'s str, &'s Requirements, usize), Spread>,
     reserving: Reserving<'s>,
@@ -190,7 +190,7 @@ struct Planner<'s> {
 
 /// A plan's grants for one job.
 #[derive(Debug, Clone, Copy, Default)]
-struct Taken {
+struct JobGrants {
     /// Tasks in all.
     count: u32,
     /// The granted tasks whose memory request had grown.
@@ -210,7 +210,7 @@ impl<'s> Planner<'s> {
             workers.extend(session.filter(|session| session.accepts()).map(|session| Worker::of(*id, session)));
         }
         let of_pools = workers.iter_mut().filter(|worker| state.pools.contains_key(&*worker.about.pool));
-        of_pools.for_each(|worker| worker.tenure = Tenure::Pooled);
+        of_pools.for_each(|worker| worker.tenure = WorkerLifetime::Pooled);
         let mut capacity = Shape::default();
         workers.iter().for_each(|worker| capacity.add(&worker.about.capacity));
         let of = |queue: &Queue| (queue.load, queue.usage.until(state.time_ms, &queue.load.used, state.half_life_ms));
@@ -258,7 +258,11 @@ impl<'s> Planner<'s> {
     fn add_workers(&mut self, joining: impl IntoIterator<Item = &'s WorkerDescriptor>) {
         for (about, session) in joining.into_iter().zip(self.state.next_session()..) {
             self.capacity.add(&about.capacity);
-            let tenure = if self.state.pools.contains_key(&*about.pool) { Tenure::Expected } else { Tenure::Fixed };
+            let tenure = if self.state.pools.contains_key(&*about.pool) {
+                WorkerLifetime::Expected
+            } else {
+                WorkerLifetime::Fixed
+            };
             self.workers.push(Worker { tenure, ..Worker::new(session, about) });
         }
     }
@@ -316,9 +320,9 @@ impl<'s> Planner<'s> {
         let mut lanes = self.lanes(cursor);
         while let Some((mut lane, quota)) = lanes.first(self) {
             match self.serve(&mut lane, quota) {
-                Served::Some => lanes.put_back(lane, self),
-                Served::Nothing => lanes.close(lane),
-                Served::OutOfBudget => {
+                QueueOutcome::Some => lanes.put_back(lane, self),
+                QueueOutcome::Nothing => lanes.close(lane),
+                QueueOutcome::OutOfBudget => {
                     lanes.put_back(lane, self);
                     return Some(lanes.cursor());
                 }
@@ -329,20 +333,20 @@ impl<'s> Planner<'s> {
     }
 
     /// Grants up to `quota` tasks of the first job of a queue that fits somewhere.
-    fn serve(&mut self, lane: &mut Lane<'s>, quota: u64) -> Served {
+    fn serve(&mut self, lane: &mut Lane<'s>, quota: u64) -> QueueOutcome {
         while let Some(head) = lane.pop() {
             if self.steps == 0 || self.tasks == 0 {
                 lane.push(head);
-                return Served::OutOfBudget;
+                return QueueOutcome::OutOfBudget;
             }
             self.steps = self.steps.saturating_sub(1);
             if head.bucket.ask.nodes > 0 {
                 let turn = self.serve_gang(&head);
-                if turn != Turn::Blocked {
+                if turn != GangOutcome::Blocked {
                     lane.push_next(self.state, &head);
                 }
-                if turn == Turn::Started {
-                    return Served::Some;
+                if turn == GangOutcome::Started {
+                    return QueueOutcome::Some;
                 }
                 continue;
             }
@@ -371,10 +375,10 @@ impl<'s> Planner<'s> {
                 }
             }
             if granted > 0 {
-                return Served::Some;
+                return QueueOutcome::Some;
             }
         }
-        Served::Nothing
+        QueueOutcome::Nothing
     }
 
     /// Places up to `wanted` tasks of a head on workers; returns the number placed.
@@ -390,7 +394,7 @@ impl<'s> Planner<'s> {
                 self.spreads.insert(key, spread);
             }
             // Every plan makes progress, however small its budget.
-            let steps = self.steps.max(LEAST_GRANTS);
+            let steps = self.steps.max(MIN_GRANTS);
             let most = (wanted - granted).min(self.allowance(head, &shape)).min(self.tasks as u64).min(steps as u64);
             if most == 0 {
                 continue;
@@ -464,7 +468,7 @@ impl<'s> Planner<'s> {
 
 /// The result of serving a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Served {
+enum QueueOutcome {
     /// Tasks were granted, and more may follow.
     Some,
     /// No job of the queue can get a grant now.

@@ -31,7 +31,7 @@ pub(crate) const BACKLOG_MS: u64 = 480_000;
 const BOOT_MS: u64 = 60_000;
 
 /// The assumed capacity of a group's machines until the first of them joins.
-const LARGEST: Shape = Shape::MOST;
+const ASSUMED_CAPACITY: Shape = Shape::MOST;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Pool {
@@ -139,7 +139,7 @@ impl Machine {
 impl Group {
     /// Each machine's capacity, as far as it is known.
     pub fn shape(&self) -> Shape {
-        self.machine.unwrap_or(LARGEST)
+        self.machine.unwrap_or(ASSUMED_CAPACITY)
     }
 }
 

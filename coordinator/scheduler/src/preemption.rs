@@ -15,7 +15,7 @@ use proto::{
 
 pub(crate) use self::{
     policy::{Policy, admit_policy, has_newer_fields, milliseconds},
-    victims::{Staying, Victim},
+    victims::{RemainingLoad, Victim},
 };
 use crate::{
     State,
@@ -158,14 +158,14 @@ impl Queue {
 
 /// A claimant's right to evict.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Grounds<'s> {
+pub(crate) struct EvictionRight<'s> {
     pub queue: &'s str,
     pub tier: i32,
     /// Whether the claimant's queue stays within its guarantee.
     pub guaranteed: bool,
 }
 
-impl<'s> Grounds<'s> {
+impl<'s> EvictionRight<'s> {
     /// The grounds of a claimant of this shape; `load` is that of its queue, with the claimant.
     pub fn new(name: &'s str, queue: &Queue, load: &Load, shape: &Shape) -> Self {
         Self { queue: name, tier: queue.policy.tier, guaranteed: queue.is_guaranteed(load, shape) }
@@ -199,12 +199,12 @@ impl State {
     }
 
     /// Whether a job's next task may evict tasks of some queue that has any running.
-    pub(crate) fn has_grounds(&self, job: &Job) -> bool {
+    pub(crate) fn has_eviction_right(&self, job: &Job) -> bool {
         let name = &*job.terms.queue;
         let may_start = |queue: &&Queue| queue.may_evict && self.room_for_nodes(job) >= job.terms.nodes().max(1).into();
         let Some(queue) = self.queues.get(name).filter(may_start) else { return false };
         let shape = job.terms.shape();
-        let grounds = Grounds::new(name, queue, &queue.load.with(shape, job.terms.nodes().max(1)), shape);
+        let grounds = EvictionRight::new(name, queue, &queue.load.with(shape, job.terms.nodes().max(1)), shape);
         self.queues.iter().any(|(name, other)| other.load.running > 0 && grounds.hold_against(name, other))
     }
 

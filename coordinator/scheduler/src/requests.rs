@@ -33,12 +33,12 @@ pub(crate) struct Requests {
 pub(crate) struct Stored {
     /// The hash of the request's content, cut to 16 bytes.
     pub payload: Key,
-    pub answer: Answer,
+    pub answer: CompactOutcome,
 }
 
 /// An [`Outcome`] in as few bytes as it needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum CompactOutcome {
     Jobs { first: u64, count: u32 },
     Cancelled { job: u64, count: u32, note: Note },
     Job(u64),
@@ -89,7 +89,7 @@ impl Note {
     }
 }
 
-impl Answer {
+impl CompactOutcome {
     /// The stored form of an outcome; `None` for outcomes of commands that aren't deduplicated by request id.
     fn of(outcome: &Outcome) -> Option<Self> {
         Some(match outcome {
@@ -157,7 +157,7 @@ fn payload_of(request: &Request) -> Key {
 
 impl Requests {
     /// The stored answer to a request, if any; a conflict if its id was used for other content.
-    pub fn answered(&self, request: Option<&Request>) -> Result<Option<&Answer>, Rejection> {
+    pub fn answered(&self, request: Option<&Request>) -> Result<Option<&CompactOutcome>, Rejection> {
         let Some(request) = request.filter(|request| !request.id.is_empty()) else { return Ok(None) };
         Rejection::at_most("request_id", request.id.len(), limits::REQUEST_ID_BYTES, "the request id has {} bytes")?;
         match self.answers.get(&key_of(request)) {
@@ -174,7 +174,7 @@ impl Requests {
     /// Stores the outcome of a request that has an id, to answer repeats.
     pub fn store(&mut self, request: Option<&Request>, outcome: &Outcome, time_ms: u64) {
         let Some(request) = request.filter(|request| !request.id.is_empty()) else { return };
-        let answer = Answer::of(outcome).expect("a command with a request has an outcome that is kept");
+        let answer = CompactOutcome::of(outcome).expect("a command with a request has an outcome that is kept");
         let owner = if self.by_owner { request.owner.as_str() } else { "" };
         let minute = (time_ms + limits::REQUEST_ID_MS).div_ceil(MINUTE_MS);
         self.put(owner, minute, key_of(request), Stored { payload: payload_of(request), answer });
@@ -245,7 +245,12 @@ mod tests {
     fn whoever_has_most_ids_loses_the_oldest() {
         let mut requests = Requests { by_owner: true, ..Requests::default() };
         let mut add = |owner: &str, number: u8| {
-            requests.put(owner, u64::from(number), key(number), Stored { payload: key(0), answer: Answer::Job(1) });
+            requests.put(
+                owner,
+                u64::from(number),
+                key(number),
+                Stored { payload: key(0), answer: CompactOutcome::Job(1) },
+            );
             requests.bound(8);
         };
         add("ann", 1);

@@ -29,7 +29,7 @@ pub(crate) struct Requirements {
 
 /// The reason why a worker is not eligible for a task.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Unmet<'a> {
+pub(crate) enum UnmetRequirement<'a> {
     /// The first constraint that the worker doesn't meet.
     Constraint(&'a Constraint),
     /// The worker serves only another queue.
@@ -68,15 +68,15 @@ impl Requirements {
     }
 
     /// The reason why a worker is not eligible for these tasks, regardless of its capacity.
-    pub fn unmet(&self, about: &WorkerDescriptor) -> Option<Unmet<'_>> {
+    pub fn unmet(&self, about: &WorkerDescriptor) -> Option<UnmetRequirement<'_>> {
         let constraint = self.constraints.iter().find(|one| !one.preferred && !one.holds(about));
         let of_another = !about.serves(&self.queue);
         let is_too_old = self.constraints.iter().any(|one| *one.label == *FIRST_BUILD_LABEL)
             && WorkerRelease::of(&about.version, about.machine.is_some()) == WorkerRelease::First;
         constraint
-            .map(Unmet::Constraint)
-            .or(of_another.then_some(Unmet::Queue))
-            .or(is_too_old.then_some(Unmet::OldWorker))
+            .map(UnmetRequirement::Constraint)
+            .or(of_another.then_some(UnmetRequirement::Queue))
+            .or(is_too_old.then_some(UnmetRequirement::OldWorker))
     }
 
     /// The resources that a task takes on this worker when it is empty; `None` if it can't run there.
@@ -85,7 +85,7 @@ impl Requirements {
     }
 
     /// The number of preferred constraints that a worker meets.
-    pub fn liking(&self, about: &WorkerDescriptor) -> usize {
+    pub fn preference_score(&self, about: &WorkerDescriptor) -> usize {
         self.constraints.iter().filter(|one| one.preferred && one.holds(about)).count()
     }
 }

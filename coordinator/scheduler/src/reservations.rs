@@ -14,9 +14,9 @@ use crate::{
     shape::Shape,
 };
 
-/// A job's right to room, apart from fair share. Reserved room yields to a greater standing.
+/// A job's right to capacity, apart from fair share. A reservation yields to a higher precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Standing {
+pub(crate) struct Precedence {
     /// The job's queue stays within its guarantee if the job starts.
     pub guaranteed: bool,
     pub tier: i32,
@@ -24,8 +24,8 @@ pub(crate) struct Standing {
 
 impl Queue {
     /// The standing of one more task of this shape at `load`, or of all nodes of a job.
-    pub fn standing(&self, load: &Load, shape: &Shape, nodes: u32) -> Standing {
-        Standing { guaranteed: self.is_guaranteed(&load.with(shape, nodes.max(1)), shape), tier: self.policy.tier }
+    pub fn standing(&self, load: &Load, shape: &Shape, nodes: u32) -> Precedence {
+        Precedence { guaranteed: self.is_guaranteed(&load.with(shape, nodes.max(1)), shape), tier: self.policy.tier }
     }
 }
 
@@ -40,7 +40,7 @@ impl State {
     }
 
     /// A sort key that puts jobs of a greater standing first.
-    pub(crate) fn by_standing(&self, id: u64) -> Reverse<Option<Standing>> {
+    pub(crate) fn by_standing(&self, id: u64) -> Reverse<Option<Precedence>> {
         Reverse(self.jobs.get(id).and_then(|job| {
             let queue = self.queues.get(&job.terms.queue)?;
             Some(queue.standing(&queue.load, job.terms.shape(), job.terms.nodes()))

@@ -18,12 +18,12 @@ use proto::{
     v1::{Overlap, RunTrigger},
 };
 
-use crate::{Code, Malformed, Rejection, State, blobs::Hash, limits, owners::Holdings};
+use crate::{Code, Rejection, SnapshotError, State, blobs::Hash, limits, owners::Holdings};
 
 /// The bytes of its owner's share that a schedule takes for its runs and credentials.
 const RECORD_BYTES: u64 = 64 << 10;
 /// Schedules in one piece of a snapshot.
-const SCHEDULES_IN_A_PIECE: usize = 4;
+const SCHEDULES_PER_PIECE: usize = 4;
 
 /// The result of a command on a schedule. The answer to a repeat has only `id` and `run`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -77,11 +77,11 @@ impl Schedules {
 
     /// The snapshot pieces. A grid that never had a schedule has none, so older releases can read its snapshot.
     pub fn pieces(&self) -> impl Iterator<Item = StateSchedules> + '_ {
-        let count = if self.last_version == 0 { 0 } else { self.by_id.len().div_ceil(SCHEDULES_IN_A_PIECE).max(1) };
+        let count = if self.last_version == 0 { 0 } else { self.by_id.len().div_ceil(SCHEDULES_PER_PIECE).max(1) };
         let mut schedules = self.by_id.values().map(|schedule| Schedule::clone(schedule));
         (0..count).map(move |_| StateSchedules {
             last_version: self.last_version,
-            schedules: schedules.by_ref().take(SCHEDULES_IN_A_PIECE).collect(),
+            schedules: schedules.by_ref().take(SCHEDULES_PER_PIECE).collect(),
         })
     }
 }
@@ -204,11 +204,11 @@ impl State {
         Some(schedule)
     }
 
-    pub(crate) fn read_schedules(&mut self, piece: StateSchedules) -> Result<(), Malformed> {
+    pub(crate) fn read_schedules(&mut self, piece: StateSchedules) -> Result<(), SnapshotError> {
         self.schedules.last_version = piece.last_version;
         for schedule in piece.schedules {
             if blobs_of(&schedule).any(|hash| !self.blobs.stored.contains_key(&hash)) {
-                return Err(Malformed("a schedule without its blob"));
+                return Err(SnapshotError("a schedule without its blob"));
             }
             self.add_schedule(schedule);
         }

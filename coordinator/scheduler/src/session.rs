@@ -33,7 +33,7 @@ pub(crate) struct Session {
     /// The room that belongs to jobs for which tasks were evicted, oldest claim first.
     pub claims: Vec<Claim>,
     /// Derived from the jobs' records.
-    pub holds: Holds,
+    pub holds: SessionHoldings,
 }
 
 /// A worker's recent failures and successes, which decide on its quarantine.
@@ -121,9 +121,9 @@ impl WorkerDescriptor {
     }
 }
 
-/// Derived: what the jobs' records say of one session.
+/// One session's part of the jobs' records, from which it is derived.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Holds {
+pub(crate) struct SessionHoldings {
     /// Capacity that is taken.
     pub used: Shape,
     /// Every lease: job, ordinal.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use proto::internal::Refusal;
 
-use crate::{limits, outcome::Decided, requests::Key};
+use crate::{limits, outcome::StreamDecision, requests::Key};
 
 /// Expiry is kept in minutes, so that a busy stream rarely moves in `Streams::order`.
 const MINUTE_MS: u64 = 60_000;
@@ -38,11 +38,11 @@ pub(crate) struct Stream {
 pub(crate) struct Run {
     pub first: u64,
     pub count: u32,
-    pub answer: Answer,
+    pub answer: StreamAnswer,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum StreamAnswer {
     /// The jobs were accepted under consecutive ids, starting with this id.
     Jobs(u64),
     Refused(Arc<Refusal>),
@@ -54,12 +54,12 @@ impl Run {
     }
 
     /// The part of the run within `from..end`, if any.
-    fn within(&self, from: u64, end: u64) -> Option<Decided> {
+    fn within(&self, from: u64, end: u64) -> Option<StreamDecision> {
         let (first, end) = (self.first.max(from), self.end().min(end));
         let count = u32::try_from(end.checked_sub(first)?).ok().filter(|count| *count > 0)?;
         Some(match &self.answer {
-            Answer::Jobs(job) => Decided::Jobs { first, count, job: job + (first - self.first) },
-            Answer::Refused(refusal) => Decided::Refused { sequence: first, refusal: Arc::clone(refusal) },
+            StreamAnswer::Jobs(job) => StreamDecision::Jobs { first, count, job: job + (first - self.first) },
+            StreamAnswer::Refused(refusal) => StreamDecision::Refused { sequence: first, refusal: Arc::clone(refusal) },
         })
     }
 }
@@ -70,7 +70,7 @@ impl Stream {
         self.answers.retain(|run| run.end() > sequence + 1);
         if let Some(run) = self.answers.first_mut()
             && run.first <= sequence
-            && let Answer::Jobs(job) = &mut run.answer
+            && let StreamAnswer::Jobs(job) = &mut run.answer
         {
             let gone = sequence + 1 - run.first;
             *job += gone;
@@ -82,14 +82,14 @@ impl Stream {
     /// Whether the client must take answers before more of its jobs are decided.
     pub fn is_full(&self) -> bool {
         let waiting = self.answers.first().map_or(0, |run| self.last + 1 - run.first);
-        let refused = self.answers.iter().filter(|run| matches!(run.answer, Answer::Refused(_))).count();
+        let refused = self.answers.iter().filter(|run| matches!(run.answer, StreamAnswer::Refused(_))).count();
         waiting >= limits::STREAM_UNANSWERED || refused >= limits::STREAM_REFUSALS
     }
 
     /// Decides the next number.
-    pub fn decide(&mut self, answer: Answer) {
+    pub fn decide(&mut self, answer: StreamAnswer) {
         self.last += 1;
-        if let (Some(Run { first, count, answer: Answer::Jobs(job) }), Answer::Jobs(next)) =
+        if let (Some(Run { first, count, answer: StreamAnswer::Jobs(job) }), StreamAnswer::Jobs(next)) =
             (self.answers.last_mut(), &answer)
             && *first + u64::from(*count) == self.last
             && *job + u64::from(*count) == *next
@@ -101,7 +101,7 @@ impl Stream {
     }
 
     /// The answers to these numbers, as far as they are decided and kept.
-    pub fn answers(&self, first: u64, end: u64) -> Vec<Decided> {
+    pub fn answers(&self, first: u64, end: u64) -> Vec<StreamDecision> {
         self.answers.iter().filter_map(|run| run.within(first, end)).collect()
     }
 }

@@ -13,7 +13,7 @@ use proto::{
 use scheduler::{Pool, State};
 
 /// The largest worker that there may be.
-const LARGEST: Capacity = Capacity { cpu_milli: 4_000, memory_mib: 4, gpus: 1, scratch_gib: 4 };
+const MAX_CAPACITY: Capacity = Capacity { cpu_milli: 4_000, memory_mib: 4, gpus: 1, scratch_gib: 4 };
 
 fn apply(state: &mut State, command: C) -> bool {
     let time_ms = state.applied_index() + 1;
@@ -36,7 +36,7 @@ fn worker() -> impl Strategy<Value = (Amounts, u8, Amounts, bool)> {
 }
 
 #[derive(Debug, Clone)]
-struct Asked {
+struct JobRequest {
     first: Amounts,
     other: Option<Amounts>,
     zone: Option<(u8, bool)>,
@@ -44,14 +44,15 @@ struct Asked {
     limited_queue: bool,
 }
 
-fn asked() -> impl Strategy<Value = Asked> {
+fn asked() -> impl Strategy<Value = JobRequest> {
     let zone = prop::option::weighted(0.4, (0..4u8, any::<bool>()));
     let limited = prop::bool::weighted(0.2);
-    (amounts(5), prop::option::weighted(0.3, amounts(3)), zone, 0..3u32, limited)
-        .prop_map(|(first, other, zone, licenses, limited_queue)| Asked { first, other, zone, licenses, limited_queue })
+    (amounts(5), prop::option::weighted(0.3, amounts(3)), zone, 0..3u32, limited).prop_map(
+        |(first, other, zone, licenses, limited_queue)| JobRequest { first, other, zone, licenses, limited_queue },
+    )
 }
 
-fn submission(asked: &Asked) -> JobSubmission {
+fn submission(asked: &JobRequest) -> JobSubmission {
     let constraint = |(zone, negated): (u8, bool)| Constraint {
         label: "zone".to_owned(),
         values: vec![zone.to_string()],
@@ -93,7 +94,7 @@ fn grid(workers: &[(Amounts, u8, Amounts, bool)], license_in_use: bool) -> State
         // A job that occupies this worker, if it fits, and can run nowhere else.
         let there = Constraint { label: "name".to_owned(), values: vec![worker.clone()], ..Constraint::default() };
         let licenses = u32::from(license_in_use && number == 0);
-        let busy = Asked { first: *taken, other: None, zone: None, licenses, limited_queue: number == 1 };
+        let busy = JobRequest { first: *taken, other: None, zone: None, licenses, limited_queue: number == 1 };
         apply(&mut state, submit(vec![JobSubmission { constraints: vec![there], ..submission(&busy) }]));
         let runs = plan_all(&state).grants;
         apply(&mut state, C::GrantTasks(proto::internal::GrantTasks { runs }));
@@ -121,7 +122,7 @@ proptest! {
             return Ok(());
         }
         let id = state.newest_job_of("").unwrap();
-        let pools = [Pool { name: "local".to_owned(), largest: LARGEST }];
+        let pools = [Pool { name: "local".to_owned(), largest: MAX_CAPACITY }];
         let explained = state.explain(id, None, &pools).unwrap();
         let starts = plan_all(&state).grants.iter().any(|run| run.job_id == id);
         prop_assert_eq!(starts, explained.reasons.is_empty(), "{:?}", explained);

@@ -25,7 +25,7 @@ proptest! {
         for operation in &operations {
             pair.step(operation);
         }
-        pair.begin_anew();
+        pair.schedule_reset();
         pair.drain();
     }
 }

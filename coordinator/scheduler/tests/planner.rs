@@ -208,9 +208,9 @@ fn tasks_are_placed_on_workers_that_have_not_joined_yet() {
 }
 
 /// For each task, or in one row for all, the sessions that hold its inputs and how much of them.
-struct Held<'a>(&'a [&'a [(u64, u32)]]);
+struct InputHolders<'a>(&'a [&'a [(u64, u32)]]);
 
-impl Locality for Held<'_> {
+impl Locality for InputHolders<'_> {
     fn holders(&mut self, _: u64, _: &[u8], ordinal: u32) -> Option<Holders> {
         let held_mib = self.0.get(ordinal as usize)?.iter().copied().collect();
         Some(Holders { held_mib, of_all_tasks: self.0.len() == 1 })
@@ -223,7 +223,7 @@ fn holders_of_inputs_come_first_and_no_task_waits_for_them() {
         let mut grid = Grid::new(3, 2);
         grid.apply(join("other", "other", 2));
         grid.apply(submit(vec![JobSubmission { constraints: constraints.to_vec(), ..array(tasks, 1_000) }]));
-        let plan = plan_near(&grid.state, &(1..=4).collect(), &mut Held(held), &Cursor::default(), usize::MAX);
+        let plan = plan_near(&grid.state, &(1..=4).collect(), &mut InputHolders(held), &Cursor::default(), usize::MAX);
         grid.grant(plan.grants).into_iter().map(|(session, _)| session).collect::<Vec<u64>>()
     };
     assert_eq!(sessions(2, &[], &[]), [1, 2]);
@@ -257,7 +257,7 @@ fn machines_of_pools_are_preferred_for_inputs_that_they_hold() {
     let mut grid = pooled();
     grid.submit(1, 2, |_| 1);
     let grants = |held: &[&[(u64, u32)]]| {
-        plan_near(&grid.state, &(1..=3).collect(), &mut Held(held), &Cursor::default(), usize::MAX).grants
+        plan_near(&grid.state, &(1..=3).collect(), &mut InputHolders(held), &Cursor::default(), usize::MAX).grants
     };
     assert_eq!(grants(&[&[(2, 20), (3, 20)]]).iter().map(|run| run.session).collect::<Vec<_>>(), [2]);
     assert_eq!(grants(&[&[], &[]]), plan_all(&grid.state).grants);

@@ -33,9 +33,9 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::{Extensions, Response, Status};
 
 use self::{
-    calls::{Call, Sink, Way, overloaded, wrong_role},
-    memory_budget::{Account, Held},
-    relay::NotSent,
+    calls::{Call, LeaderRoute, Sink, overloaded, wrong_role},
+    memory_budget::{Account, BudgetGuard},
+    relay::RelayError,
 };
 use crate::{
     cluster::member::{Member, Running},
@@ -55,7 +55,7 @@ const LARGE_ANSWER: usize = 16 << 10;
 
 /// The public services of one member.
 #[derive(Clone)]
-pub struct Front {
+pub struct Frontend {
     member: Arc<Member>,
     stored: Arc<Stored>,
 }
@@ -66,7 +66,7 @@ const LEADER: &str = "millgrid-leader";
 /// Messages for a caller.
 pub type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-impl Front {
+impl Frontend {
     /// The services of `member`.
     pub fn new(member: Arc<Member>) -> Self {
         let stored = Arc::new(Stored::new(&member.config, &member.bucket));
@@ -132,7 +132,7 @@ impl Front {
     /// Authorizes a call that bypasses the core. Only the core knows whether a worker holds the attempt that it names,
     /// and whether a client has any role.
     pub async fn check_caller(&self, extensions: &Extensions) -> Result<(), Status> {
-        if extensions.get::<AttemptKey>().is_some() || has_grounds(extensions)? {
+        if extensions.get::<AttemptKey>().is_some() || has_eviction_right(extensions)? {
             self.unary(extensions, call_request::Request::GetFairShare(GetFairShareRequest {})).await?;
         }
         Ok(())
@@ -140,7 +140,7 @@ impl Front {
 
     /// Authorizes an admin-only call that bypasses the core.
     pub async fn check_admin(&self, extensions: &Extensions, call: &str) -> Result<(), Status> {
-        if has_grounds(extensions)? {
+        if has_eviction_right(extensions)? {
             self.unary(extensions, call_request::Request::CheckAdmin(CheckAdminRequest { call: call.to_owned() }))
                 .await?;
         }
@@ -183,7 +183,7 @@ pub fn identity(extensions: &Extensions) -> Result<Arc<Identity>, Status> {
 }
 
 /// Whether the caller is a client with a grant. A hand-signed client certificate has none and is an admin's.
-fn has_grounds(extensions: &Extensions) -> Result<bool, Status> {
+fn has_eviction_right(extensions: &Extensions) -> Result<bool, Status> {
     let identity = identity(extensions)?;
     Ok(identity.grant.is_some() && identity.role == Role::Client)
 }
@@ -195,7 +195,7 @@ fn account(extensions: &Extensions) -> Arc<Account> {
 
 /// Charges a large answer to its caller's account until it has been sent.
 fn weighed<T>(extensions: &Extensions, answer: T, bytes: usize) -> Result<Response<T>, Status> {
-    let held = (bytes >= LARGE_ANSWER).then(|| Held::new(&account(extensions), bytes)).transpose()?;
+    let held = (bytes >= LARGE_ANSWER).then(|| BudgetGuard::new(&account(extensions), bytes)).transpose()?;
     let mut response = Response::new(answer);
     if let Some(held) = held {
         response.extensions_mut().insert(Arc::new(held));
@@ -229,13 +229,13 @@ pub async fn route(
             let (sender, answers) = Call::channel(account);
             let (call, lane) =
                 core.open(caller, request, Sink::Caller(sender)).map_err(|refused| status::from_refusal(&refused))?;
-            return Ok(Call::new(answers, Way::Own { core: core.clone(), call, lane }));
+            return Ok(Call::new(answers, LeaderRoute::Own { core: core.clone(), call, lane }));
         }
         if let Some(link) = link.filter(|link| link.term == leads.term) {
             match link.open(caller, request, account) {
                 Ok(call) => return Ok(call),
-                Err(NotSent::Full) => return Err(status::from_refusal(&overloaded())),
-                Err(NotSent::Broken(back)) => (caller, request) = *back,
+                Err(RelayError::Full) => return Err(status::from_refusal(&overloaded())),
+                Err(RelayError::Broken(back)) => (caller, request) = *back,
             }
         }
         tokio::select! {

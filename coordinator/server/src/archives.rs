@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use crate::{
     api,
-    bucket::{Bucket, Trouble},
+    bucket::{Bucket, BucketError},
     cluster::member::{Member, Running},
 };
 
@@ -20,22 +20,22 @@ pub const GRACE: Duration = Duration::from_secs(3_600);
 /// An upload that is unfinished for this long is aborted.
 const UPLOAD_LIFETIME: Duration = Duration::from_secs(2 * 86_400);
 /// The interval between checks of the leadership.
-const PAUSE: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval between sweeps.
-const PERIOD: Duration = Duration::from_secs(3_600);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// Sweeps at intervals while this coordinator leads.
 pub async fn expire(member: Arc<Member>) {
     let Some(running) = member.wait_until_running().await.filter(|_| member.bucket.is_set()) else { return };
     loop {
-        sleep(PAUSE).await;
+        sleep(CHECK_INTERVAL).await;
         if !running.leadership().borrow().leading {
             continue;
         }
         if let Err(trouble) = sweep(&running, &member.bucket).await {
             tracing::warn!(%trouble, "can't delete expired archives; trying again in an hour");
         }
-        sleep(PERIOD).await;
+        sleep(SWEEP_INTERVAL).await;
     }
 }
 
@@ -44,7 +44,7 @@ pub fn age(moment: SystemTime) -> Duration {
     moment.elapsed().unwrap_or_default()
 }
 
-async fn sweep(running: &Running, bucket: &Bucket) -> Result<(), Trouble> {
+async fn sweep(running: &Running, bucket: &Bucket) -> Result<(), BucketError> {
     let mut token = None;
     loop {
         let (names, next) = bucket.page_below(PREFIX, token).await?;
@@ -61,7 +61,7 @@ async fn sweep(running: &Running, bucket: &Bucket) -> Result<(), Trouble> {
             // An archive without a pin gets one only by a new upload, which also changes this time.
             match bucket.written(&key).await {
                 Ok(written) if age(written) > GRACE => bucket.delete(&key).await?,
-                Ok(_) | Err(Trouble::Absent) => {}
+                Ok(_) | Err(BucketError::Absent) => {}
                 Err(trouble) => return Err(trouble),
             }
         }

@@ -21,7 +21,7 @@ use std::{
 use bytes::Bytes;
 use coordinator_core::Input as CoreInput;
 use futures::{StreamExt, TryStreamExt, stream};
-use replication::{Failure, SnapshotContent};
+use replication::{ReplicaError, SnapshotContent};
 use serde::{Deserialize, Serialize};
 use tokio::{task::spawn_blocking, time::timeout};
 
@@ -30,7 +30,7 @@ pub use retention::keep;
 
 use crate::{
     api::mark,
-    bucket::{Bucket, Only, Trouble},
+    bucket::{Bucket, BucketError, Precondition},
     cluster::{member::Running, prefix_lock::MemberAddress},
 };
 
@@ -40,11 +40,11 @@ const FOLDER: &str = "backups/";
 /// Bytes of a piece.
 const PIECE: u64 = 16 << 20;
 /// The time that a backup waits for its snapshot to be stored locally.
-const PATIENCE: Duration = Duration::from_secs(600);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 /// An existing piece older than this is uploaded again, since garbage collection may be about to remove it.
-const FRESH: Duration = Duration::from_secs(12 * 60 * 60);
+const MAX_REUSED_PIECE_AGE: Duration = Duration::from_secs(12 * 60 * 60);
 /// Requests to S3 at one time.
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT_REQUESTS: usize = 8;
 
 /// The description of a backup and its parts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,16 +75,16 @@ pub struct Manifest {
 
 /// The failure of a backup.
 #[derive(Debug, thiserror::Error)]
-pub enum NotMade {
+pub enum BackupError {
     /// Without a leader the commit index is unknown.
     #[error("no coordinator leads")]
     NoLeader,
     /// The bucket is not configured, or copying to it failed.
     #[error(transparent)]
-    Bucket(#[from] Trouble),
+    Bucket(#[from] BucketError),
     /// The local snapshot can't be read.
     #[error(transparent)]
-    Disk(#[from] Failure),
+    Disk(#[from] ReplicaError),
     /// The snapshot was not stored locally in time.
     #[error("timed out while storing a snapshot")]
     TooLate,
@@ -124,40 +124,41 @@ fn segment_key(cluster_id: &str, number: u32) -> String {
 }
 
 /// Reads the manifest of this name from the backups folder.
-pub async fn read(bucket: &Bucket, name: &str) -> Result<Manifest, Trouble> {
+pub async fn read(bucket: &Bucket, name: &str) -> Result<Manifest, BucketError> {
     let key = format!("{FOLDER}{name}");
     let object = bucket.get(&key).await?;
-    let unreadable = |why: String| Trouble::Foreign(format!("{} is not a readable backup: {why}", bucket.url(&key)));
+    let unreadable =
+        |why: String| BucketError::Foreign(format!("{} is not a readable backup: {why}", bucket.url(&key)));
     let manifest: Manifest = serde_json::from_slice(&object.bytes).map_err(|error| unreadable(error.to_string()))?;
     if manifest.format == FORMAT { Ok(manifest) } else { Err(unreadable("a newer release made it".to_owned())) }
 }
 
 /// All backups, the newest first.
-pub async fn list(bucket: &Bucket) -> Result<Vec<Manifest>, Trouble> {
+pub async fn list(bucket: &Bucket) -> Result<Vec<Manifest>, BucketError> {
     let names = bucket.list(FOLDER).await?;
     let read = |(name, _): (String, SystemTime)| async move {
         match read(bucket, &name).await {
             // The object was removed meanwhile, or is no readable manifest.
-            Err(Trouble::Absent | Trouble::Foreign(_)) => Ok(None),
+            Err(BucketError::Absent | BucketError::Foreign(_)) => Ok(None),
             read => read.map(Some),
         }
     };
     stream::iter(names.into_iter().rev())
         .map(read)
-        .buffered(AT_ONCE)
+        .buffered(MAX_CONCURRENT_REQUESTS)
         .try_filter_map(|read| async { Ok(read) })
         .try_collect()
         .await
 }
 
 /// Makes a backup that has everything in it that was acknowledged before this call.
-pub async fn make(running: &Running, bucket: &Bucket) -> Result<Manifest, NotMade> {
+pub async fn make(running: &Running, bucket: &Bucket) -> Result<Manifest, BackupError> {
     if !bucket.is_set() {
-        return Err(Trouble::NoBucket.into());
+        return Err(BucketError::NoBucket.into());
     }
-    let index = mark(running).await.ok_or(NotMade::NoLeader)?;
+    let index = mark(running).await.ok_or(BackupError::NoLeader)?;
     let mut newest = running.newest_snapshot();
-    let stored = timeout(PATIENCE, async {
+    let stored = timeout(SNAPSHOT_TIMEOUT, async {
         running.wait_until_applied(index).await;
         loop {
             let present = newest.borrow_and_update().clone();
@@ -168,7 +169,7 @@ pub async fn make(running: &Running, bucket: &Bucket) -> Result<Manifest, NotMad
             newest.changed().await.ok()?;
         }
     });
-    let stored = stored.await.ok().flatten().ok_or(NotMade::TooLate)?;
+    let stored = stored.await.ok().flatten().ok_or(BackupError::TooLate)?;
     let content = {
         let files = running.snapshots.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         files.open_content(&stored.metadata)?
@@ -193,17 +194,21 @@ pub async fn make(running: &Running, bucket: &Bucket) -> Result<Manifest, NotMad
         cluster_id,
     };
     let encoded = serde_json::to_vec_pretty(&manifest).expect("texts and numbers can be written");
-    bucket.put(&manifest.key(), encoded.into(), Only::Always).await?;
+    bucket.put(&manifest.key(), encoded.into(), Precondition::Always).await?;
     tracing::info!(url = bucket.url(&manifest.key()), index = manifest.index, "backup made");
     Ok(manifest)
 }
 
 /// Uploads the pieces of a snapshot that are missing or old. Returns the hashes of all pieces.
-async fn copy_state(bucket: &Bucket, cluster_id: &str, mut content: SnapshotContent) -> Result<Vec<String>, NotMade> {
+async fn copy_state(
+    bucket: &Bucket,
+    cluster_id: &str,
+    mut content: SnapshotContent,
+) -> Result<Vec<String>, BackupError> {
     let (folder, mut hashes) = (pieces_of(cluster_id), Vec::new());
     loop {
         let read = spawn_blocking(move || content.next(PIECE).map(|bytes| (content, bytes)));
-        let (rest, bytes) = read.await.map_err(|_| NotMade::TooLate)??;
+        let (rest, bytes) = read.await.map_err(|_| BackupError::TooLate)??;
         content = rest;
         if bytes.is_empty() {
             return Ok(hashes);
@@ -211,8 +216,8 @@ async fn copy_state(bucket: &Bucket, cluster_id: &str, mut content: SnapshotCont
         let hash = blake3::hash(&bytes).to_string();
         let key = format!("{folder}{hash}");
         match bucket.written(&key).await {
-            Ok(time) if time.elapsed().is_ok_and(|age| age < FRESH) => {}
-            Ok(_) | Err(Trouble::Absent) => bucket.put(&key, bytes.into(), Only::Always).await?,
+            Ok(time) if time.elapsed().is_ok_and(|age| age < MAX_REUSED_PIECE_AGE) => {}
+            Ok(_) | Err(BucketError::Absent) => bucket.put(&key, bytes.into(), Precondition::Always).await?,
             Err(trouble) => return Err(trouble.into()),
         }
         hashes.push(hash);
@@ -220,7 +225,7 @@ async fn copy_state(bucket: &Bucket, cluster_id: &str, mut content: SnapshotCont
 }
 
 /// Stores the audit lines between the last backup and this one, as far as this member has it.
-async fn copy_audit(running: &Running, bucket: &Bucket, mut behind: u64, through: u64) -> Result<(), NotMade> {
+async fn copy_audit(running: &Running, bucket: &Bucket, mut behind: u64, through: u64) -> Result<(), BackupError> {
     loop {
         let files = running.audit();
         let read = spawn_blocking(move || {
@@ -236,13 +241,13 @@ async fn copy_audit(running: &Running, bucket: &Bucket, mut behind: u64, through
             })?;
             Ok::<_, std::io::Error>((text, last))
         });
-        let read = read.await.map_err(|_| NotMade::TooLate)?;
-        let (text, last) = read.map_err(|error| Trouble::Refused(format!("can't read the audit log: {error}")))?;
+        let read = read.await.map_err(|_| BackupError::TooLate)?;
+        let (text, last) = read.map_err(|error| BucketError::Refused(format!("can't read the audit log: {error}")))?;
         if text.is_empty() {
             return Ok(());
         }
         let key = format!("audit/{}/{last:020}.jsonl", running.cluster_id());
-        bucket.put(&key, text.into(), Only::Always).await?;
+        bucket.put(&key, text.into(), Precondition::Always).await?;
         behind = last;
     }
 }
@@ -253,26 +258,26 @@ async fn copy_history(
     bucket: &Bucket,
     before: Option<&Manifest>,
     segments: u32,
-) -> Result<u64, NotMade> {
+) -> Result<u64, BackupError> {
     let (there, bytes) = before.map_or((0, 0), |before| (before.segments, before.history_bytes));
     let copy = |number: u32| async move {
         let files = std::sync::Arc::clone(&running.segments);
-        let read = spawn_blocking(move || files.copy(number)).await.map_err(|_| NotMade::TooLate)?;
-        let file: Bytes = read.map_err(|unreadable| Trouble::Refused(unreadable.to_string()))?;
+        let read = spawn_blocking(move || files.copy(number)).await.map_err(|_| BackupError::TooLate)?;
+        let file: Bytes = read.map_err(|unreadable| BucketError::Refused(unreadable.to_string()))?;
         let length = file.len() as u64;
-        bucket.put(&segment_key(running.cluster_id(), number), file, Only::Always).await?;
-        Ok::<_, NotMade>(length)
+        bucket.put(&segment_key(running.cluster_id(), number), file, Precondition::Always).await?;
+        Ok::<_, BackupError>(length)
     };
-    let copied = stream::iter(there + 1..=segments).map(copy).buffered(AT_ONCE);
+    let copied = stream::iter(there + 1..=segments).map(copy).buffered(MAX_CONCURRENT_REQUESTS);
     copied.try_fold(bytes, |sum, length| async move { Ok(sum + length) }).await
 }
 
 /// The newest backup of a cluster.
-pub async fn newest_of(bucket: &Bucket, cluster_id: &str) -> Result<Option<Manifest>, Trouble> {
+pub async fn newest_of(bucket: &Bucket, cluster_id: &str) -> Result<Option<Manifest>, BucketError> {
     for (name, _) in in_order(bucket.list(FOLDER).await?, cluster_id).into_iter().rev() {
         match read(bucket, &name).await {
             Ok(manifest) if manifest.cluster_id == cluster_id => return Ok(Some(manifest)),
-            Ok(_) | Err(Trouble::Absent | Trouble::Foreign(_)) => {}
+            Ok(_) | Err(BucketError::Absent | BucketError::Foreign(_)) => {}
             Err(trouble) => return Err(trouble),
         }
     }
@@ -291,7 +296,7 @@ fn is_of(name: &str, cluster_id: &str) -> bool {
 }
 
 /// Removes old pieces that no backup of the cluster refers to. Removes nothing if a manifest can't be read.
-async fn remove_pieces(bucket: &Bucket, cluster_id: &str, written_before: SystemTime) -> Result<(), Trouble> {
+async fn remove_pieces(bucket: &Bucket, cluster_id: &str, written_before: SystemTime) -> Result<(), BucketError> {
     let is_old = |written: SystemTime| written < written_before;
     // Pieces are listed before manifests; a piece written in between is too young to be removed.
     let folder = pieces_of(cluster_id);
@@ -299,7 +304,7 @@ async fn remove_pieces(bucket: &Bucket, cluster_id: &str, written_before: System
     let mut used = BTreeSet::new();
     for (name, _) in bucket.list(FOLDER).await?.into_iter().filter(|(name, _)| is_of(name, cluster_id)) {
         match read(bucket, &name).await {
-            Err(Trouble::Absent) => {}
+            Err(BucketError::Absent) => {}
             backup => used.extend(backup?.state),
         }
     }

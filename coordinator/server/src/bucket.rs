@@ -23,13 +23,13 @@ pub use self::uploads::Upload;
 use crate::config::Config;
 
 /// The largest object or range that is read, whoever wrote it.
-pub const MOST_BYTES: u64 = 64 << 20;
+pub const MAX_BYTES: u64 = 64 << 20;
 /// Names in one folder that are read.
-const MOST_NAMES: usize = 200_000;
+const MAX_NAMES: usize = 200_000;
 
 /// The timeout profile of requests to S3.
 #[derive(Debug, Clone, Copy)]
-pub enum Patience {
+pub enum TimeoutProfile {
     /// Short timeouts: a caller waits for the answer, and can retry.
     Caller,
     /// Long timeouts, for background work.
@@ -38,7 +38,7 @@ pub enum Patience {
 
 /// The failure to read or write an object.
 #[derive(Debug, thiserror::Error)]
-pub enum Trouble {
+pub enum BucketError {
     /// The object doesn't exist, or not yet.
     #[error("no such object")]
     Absent,
@@ -58,7 +58,7 @@ pub enum Trouble {
 
 /// The precondition of a write.
 #[derive(Debug, Clone, Copy)]
-pub enum Only<'a> {
+pub enum Precondition<'a> {
     /// The write is unconditional.
     Always,
     /// The write succeeds only if no object has this key.
@@ -89,17 +89,17 @@ pub struct Bucket {
 
 impl Bucket {
     /// The bucket and prefix of `config.grid_prefix`. Connects on first use.
-    pub fn new(config: &Config, patience: Patience) -> Self {
+    pub fn new(config: &Config, patience: TimeoutProfile) -> Self {
         Self::at(&config.grid_prefix, config, patience)
     }
 
     /// The bucket and prefix of `url`, at the S3 endpoint of `config`.
-    pub fn at(url: &str, config: &Config, patience: Patience) -> Self {
+    pub fn at(url: &str, config: &Config, patience: TimeoutProfile) -> Self {
         let location = url.strip_prefix("s3://").unwrap_or_default();
         let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
         let (attempts, seconds) = match patience {
-            Patience::Caller => (2, 4),
-            Patience::Background => (4, 60),
+            TimeoutProfile::Caller => (2, 4),
+            TimeoutProfile::Background => (4, 60),
         };
         let access = Access {
             endpoint: config.s3_endpoint.clone().map(|url| url.0),
@@ -130,8 +130,8 @@ impl Bucket {
     pub async fn within<T>(
         &self,
         limit: Duration,
-        requests: impl Future<Output = Result<T, Trouble>>,
-    ) -> Result<T, Trouble> {
+        requests: impl Future<Output = Result<T, BucketError>>,
+    ) -> Result<T, BucketError> {
         let late = |_| Err(self.failed(format!("no answer from S3 within {} s", limit.as_secs())));
         timeout(limit, requests).await.unwrap_or_else(late)
     }
@@ -146,22 +146,25 @@ impl Bucket {
         format!("s3://{}/{}{key}", self.name, self.prefix)
     }
 
-    /// An object of at most [`MOST_BYTES`].
-    pub async fn get(&self, key: &str) -> Result<Object, Trouble> {
+    /// An object of at most [`MAX_BYTES`].
+    pub async fn get(&self, key: &str) -> Result<Object, BucketError> {
         self.read(key, None).await
     }
 
     /// A range of an object, as HTTP has it: `bytes=0-99`.
-    pub async fn get_range(&self, key: &str, range: &str) -> Result<Object, Trouble> {
+    pub async fn get_range(&self, key: &str, range: &str) -> Result<Object, BucketError> {
         self.read(key, Some(range.to_owned())).await
     }
 
-    async fn read(&self, key: &str, range: Option<String>) -> Result<Object, Trouble> {
+    async fn read(&self, key: &str, range: Option<String>) -> Result<Object, BucketError> {
         let request = self.client().await?.get_object().bucket(&self.name).key(self.key(key)).set_range(range);
         let object = self.unless_absent(key, || request.clone().send()).await?;
         let length = object.content_length().unwrap_or_default().max(0) as u64;
-        if length > MOST_BYTES {
-            return Err(Trouble::Refused(format!("{} is larger than anything that the grid writes", self.url(key))));
+        if length > MAX_BYTES {
+            return Err(BucketError::Refused(format!(
+                "{} is larger than anything that the grid writes",
+                self.url(key)
+            )));
         }
         let total = object.content_range().and_then(|text| text.rsplit_once('/')?.1.parse().ok());
         let tag = object.e_tag().unwrap_or_default().to_owned();
@@ -169,25 +172,25 @@ impl Bucket {
         Ok(Object { bytes: read.into_bytes(), size: total.unwrap_or(length), tag })
     }
 
-    /// Writes an object of at most [`MOST_BYTES`], whole or not at all.
-    pub async fn put(&self, key: &str, bytes: Bytes, only: Only<'_>) -> Result<(), Trouble> {
+    /// Writes an object of at most [`MAX_BYTES`], whole or not at all.
+    pub async fn put(&self, key: &str, bytes: Bytes, only: Precondition<'_>) -> Result<(), BucketError> {
         let request = self.client().await?.put_object().bucket(&self.name).key(self.key(key));
         let request = match only {
-            Only::Always => request,
-            Only::IfAbsent => request.if_none_match("*"),
-            Only::IfTagged(tag) => request.if_match(tag),
+            Precondition::Always => request,
+            Precondition::IfAbsent => request.if_none_match("*"),
+            Precondition::IfTagged(tag) => request.if_match(tag),
         };
         request.body(ByteStream::from(bytes)).send().await.map(drop).map_err(|error| self.trouble(&error))
     }
 
     /// The time at which an object was last written.
-    pub async fn written(&self, key: &str) -> Result<SystemTime, Trouble> {
+    pub async fn written(&self, key: &str) -> Result<SystemTime, BucketError> {
         let request = self.client().await?.head_object().bucket(&self.name).key(self.key(key));
         Ok(time_of(self.unless_absent(key, || request.clone().send()).await?.last_modified()))
     }
 
     /// Sends a request that reads an object. S3 may answer 403 for a missing key, so a listing decides what that means.
-    async fn unless_absent<T, E, F>(&self, key: &str, send: impl Fn() -> F) -> Result<T, Trouble>
+    async fn unless_absent<T, E, F>(&self, key: &str, send: impl Fn() -> F) -> Result<T, BucketError>
     where
         E: std::error::Error + ProvideErrorMetadata + 'static,
         F: Future<Output = Result<T, SdkError<E>>>,
@@ -197,14 +200,14 @@ impl Bucket {
             result => return result.map_err(|error| self.trouble(&error)),
         }
         if is_absent(self.client().await?, &self.name, &self.key(key)).await {
-            return Err(Trouble::Absent);
+            return Err(BucketError::Absent);
         }
         // The object may have been written between the two requests.
         send().await.map_err(|error| self.trouble(&error))
     }
 
     /// The names of the objects in a folder, which ends with `/`, and when each was written; in order.
-    pub async fn list(&self, folder: &str) -> Result<Vec<(String, SystemTime)>, Trouble> {
+    pub async fn list(&self, folder: &str) -> Result<Vec<(String, SystemTime)>, BucketError> {
         let folder = self.key(folder);
         let request = self.client().await?.list_objects_v2().bucket(&self.name).prefix(&folder).delimiter("/");
         let mut pages = request.into_paginator().send();
@@ -217,8 +220,8 @@ impl Bucket {
                     names.push((name.to_owned(), time_of(object.last_modified())));
                 }
             }
-            if names.len() > MOST_NAMES {
-                return Err(Trouble::Refused(format!("there are more than {MOST_NAMES} objects below {folder}")));
+            if names.len() > MAX_NAMES {
+                return Err(BucketError::Refused(format!("there are more than {MAX_NAMES} objects below {folder}")));
             }
         }
         names.sort();
@@ -230,7 +233,7 @@ impl Bucket {
         &self,
         folder: &str,
         token: Option<String>,
-    ) -> Result<(Vec<String>, Option<String>), Trouble> {
+    ) -> Result<(Vec<String>, Option<String>), BucketError> {
         let folder = self.key(folder);
         let request = self.client().await?.list_objects_v2().bucket(&self.name).prefix(&folder);
         let page = request.set_continuation_token(token).send().await.map_err(|error| self.trouble(&error))?;
@@ -239,14 +242,14 @@ impl Bucket {
     }
 
     /// Removes an object.
-    pub async fn delete(&self, key: &str) -> Result<(), Trouble> {
+    pub async fn delete(&self, key: &str) -> Result<(), BucketError> {
         let request = self.client().await?.delete_object().bucket(&self.name).key(self.key(key));
         request.send().await.map(drop).map_err(|error| self.trouble(&error))
     }
 
-    async fn client(&self) -> Result<&Client, Trouble> {
+    async fn client(&self) -> Result<&Client, BucketError> {
         if !self.is_set() {
-            return Err(Trouble::NoBucket);
+            return Err(BucketError::NoBucket);
         }
         Ok(self.client.get_or_init(|| connect(self.access.clone())).await)
     }
@@ -255,7 +258,7 @@ impl Bucket {
         format!("{}{key}", self.prefix)
     }
 
-    fn trouble<E>(&self, error: &SdkError<E>) -> Trouble
+    fn trouble<E>(&self, error: &SdkError<E>) -> BucketError
     where
         E: std::error::Error + ProvideErrorMetadata + 'static,
     {
@@ -264,8 +267,8 @@ impl Bucket {
                 self.failed(format!("the S3 bucket `{}` doesn't exist", self.name))
             }
             // Status 416 means that the object is too short for the requested range.
-            Some(404 | 416) => Trouble::Absent,
-            Some(409 | 412) => Trouble::Changed,
+            Some(404 | 416) => BucketError::Absent,
+            Some(409 | 412) => BucketError::Changed,
             _ => {
                 let chain = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
                 self.failed(chain.map(ToString::to_string).collect::<Vec<_>>().join(": "))
@@ -273,9 +276,9 @@ impl Bucket {
         }
     }
 
-    fn failed(&self, why: String) -> Trouble {
+    fn failed(&self, why: String) -> BucketError {
         self.errors.fetch_add(1, Ordering::Relaxed);
-        Trouble::Refused(why)
+        BucketError::Refused(why)
     }
 }
 

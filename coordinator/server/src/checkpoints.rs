@@ -12,44 +12,44 @@ use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::sleep;
 
 use crate::{
-    bucket::{Bucket, Trouble},
+    bucket::{Bucket, BucketError},
     cluster::member::{Member, Running},
 };
 
 /// Interval between checks of the state.
-const PAUSE: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between sweeps while no job leaves the state: a lost attempt may have saved since the last sweep.
-const PERIOD: Duration = Duration::from_secs(3_600);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The pause after a failed sweep.
-const AFTER_FAILURE: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_secs(60);
 /// Requests to S3 at one time.
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT_REQUESTS: usize = 8;
 
 /// Sweeps while this coordinator leads, whenever jobs have left the state.
 pub async fn collect(member: Arc<Member>) {
     let Some(running) = member.wait_until_running().await.filter(|_| member.bucket.is_set()) else { return };
     let (mut swept, mut since) = (0, Instant::now());
     loop {
-        sleep(PAUSE).await;
+        sleep(CHECK_INTERVAL).await;
         if !running.leadership().borrow().leading {
             continue;
         }
         let count = |state: scheduler::State| state.moved_jobs() + state.removed_jobs();
         let Ok(left) = running.core.inbox().ask_state().await.map(count) else { return };
-        if left == swept && since.elapsed() < PERIOD {
+        if left == swept && since.elapsed() < SWEEP_INTERVAL {
             continue;
         }
         match sweep(&running, &member.bucket).await {
             Ok(()) => (swept, since) = (left, Instant::now()),
             Err(trouble) => {
                 tracing::warn!(%trouble, "the checkpoints of jobs that are gone can't be deleted yet");
-                sleep(AFTER_FAILURE).await;
+                sleep(RETRY_DELAY).await;
             }
         }
     }
 }
 
-async fn sweep(running: &Running, bucket: &Bucket) -> Result<(), Trouble> {
+async fn sweep(running: &Running, bucket: &Bucket) -> Result<(), BucketError> {
     let (folder, mut token) = (format!("checkpoints/{}/", running.cluster_id()), None);
     loop {
         let (mut names, next) = bucket.page_below(&folder, token).await?;
@@ -61,12 +61,12 @@ async fn sweep(running: &Running, bucket: &Bucket) -> Result<(), Trouble> {
             let key = format!("{folder}{name}");
             async move { bucket.delete(&key).await }
         };
-        stream::iter(names).map(delete).buffer_unordered(AT_ONCE).try_collect::<()>().await?;
+        stream::iter(names).map(delete).buffer_unordered(MAX_CONCURRENT_REQUESTS).try_collect::<()>().await?;
         if next.is_none() {
             return Ok(());
         }
         token = next;
         // Many checkpoints make a sweep longer, not its requests more frequent.
-        sleep(PAUSE).await;
+        sleep(CHECK_INTERVAL).await;
     }
 }

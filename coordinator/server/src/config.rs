@@ -143,7 +143,7 @@ pub struct EventBus {
 
 /// An invalid configuration. The message names the key and the way out.
 #[derive(Debug, thiserror::Error)]
-pub enum Invalid {
+pub enum InvalidConfigError {
     /// An unknown key, or a value of the wrong type.
     #[error(transparent)]
     Source(#[from] millgrid_config::ConfigError),
@@ -170,5 +170,5 @@ pub enum Invalid {
     },
     /// An invalid value, with the line, variable or flag that sets it.
     #[error("{0}: {1}")]
-    At(millgrid_config::Origin, Box<Invalid>),
+    At(millgrid_config::Origin, Box<InvalidConfigError>),
 }

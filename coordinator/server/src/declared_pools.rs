@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// The interval between readings.
-const PERIOD: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_secs(15);
 /// The shortest interval between readings, however many unknown instances log in.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout of one try of a call.
@@ -212,7 +212,7 @@ pub async fn follow(member: Arc<Member>) {
             running.core.inbox().push(Input::PoolsDeclared(PoolDeclarations { term, pools }));
         }
         let elected = leadership.wait_for(|now| now.leading && term_of(now) != leads);
-        if let Ok(Err(_)) = timeout(PERIOD, elected).await {
+        if let Ok(Err(_)) = timeout(POLL_INTERVAL, elected).await {
             return;
         }
     }

@@ -25,14 +25,14 @@ use tracing::{error, info, warn};
 use crate::{cluster::leadership::Leadership, config::Election, threads::inbox::Inbox};
 
 /// Interval between checks: at a gigabyte a second less than [`LOW`] is written meanwhile.
-const LOOK: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// New jobs are refused while less than so many reserves are free. More than what may be on its way to the log already:
 /// 64 MiB that wait and 64 MiB that are not committed.
 const LOW: u64 = 4;
 
 /// Jobs are accepted again once this many reserves are free. The margin prevents flapping.
-const ENOUGH: u64 = 6;
+const RESERVES_TO_RESUME: u64 = 6;
 
 /// Bytes kept back for a grid of this kind: enough for some hundred thousand ends. A grid for one person's tests has
 /// three of them on one disk.
@@ -70,7 +70,7 @@ impl Disk {
 
 /// Looks after the disk until `leadership` ends.
 pub async fn watch(reserve: Reserve, disk: Arc<Disk>, core: Arc<Inbox>, mut leadership: watch::Receiver<Leadership>) {
-    let mut looks = interval(LOOK);
+    let mut looks = interval(CHECK_INTERVAL);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut watcher = Watcher { reserve, disk, core, troubled: false };
     loop {
@@ -135,7 +135,7 @@ impl Watcher {
 /// Whether new jobs are to be refused. A reserve that has to be made takes its own size away first.
 fn is_low(was_low: bool, reserve_is_held: bool, free: u64, reserve: u64) -> bool {
     let left = if reserve_is_held { free } else { free.saturating_sub(reserve) };
-    left < reserve.saturating_mul(if was_low { ENOUGH } else { LOW })
+    left < reserve.saturating_mul(if was_low { RESERVES_TO_RESUME } else { LOW })
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ impl Exit {
     }
 
     /// The exit status for a disk failure.
-    pub fn of(failure: &replication::Failure) -> Exit {
+    pub fn of(failure: &replication::ReplicaError) -> Exit {
         match failure.exit_code() {
             70 => Exit::Sync,
             71 => Exit::Corrupt,
@@ -60,7 +60,7 @@ impl Ending {
     }
 
     /// Ends the process because of `failure`.
-    pub fn fail(&self, failure: &replication::Failure) {
+    pub fn fail(&self, failure: &replication::ReplicaError) {
         error!(%failure, "this coordinator can't go on");
         self.end(Exit::of(failure));
     }

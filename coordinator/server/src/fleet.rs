@@ -38,17 +38,17 @@ use tracing::{info, warn};
 use crate::{config::Config, threads::inbox::Inbox};
 
 /// Commands that run concurrently.
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT_COMMANDS: usize = 8;
 /// Timeout for a command's wait to start, and separately for its run.
-const PATIENCE: Duration = Duration::from_millis(FLEET_CALL_MS);
+const COMMAND_TIMEOUT: Duration = Duration::from_millis(FLEET_CALL_MS);
 /// The time for which a command's output is still read after it exits.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Bytes that are kept of a failed command's last line on standard error.
 const WHY_BYTES: usize = 600;
 /// The batch size of `millgrid-machine fleet`: the most instances that AWS launches in one call.
 const BUILT_IN_BATCH: usize = 100;
 /// Bytes that are read of a command's output: enough for the names of 10,000 machines.
-const MOST_BYTES: u64 = 1 << 20;
+const MAX_BYTES: u64 = 1 << 20;
 
 /// The operator's fleet command, and the grid that it serves.
 #[derive(Debug, Clone)]
@@ -59,9 +59,9 @@ pub struct Fleet {
     pub cluster_id: String,
 }
 
-/// What a command has printed, and why it has failed, if it has.
+/// A command's output, and its error if it failed.
 #[derive(Debug, Default)]
-struct Answer {
+struct CommandOutput {
     output: String,
     error: Option<String>,
 }
@@ -84,7 +84,7 @@ pub fn start(fleet: Fleet, core: Arc<Inbox>) -> UnboundedSender<Vec<FleetOrder>>
     let (sender, mut calls) = unbounded_channel();
     let fleet = Arc::new(fleet);
     tokio::spawn(async move {
-        let places = Arc::new(Semaphore::new(AT_ONCE));
+        let places = Arc::new(Semaphore::new(MAX_CONCURRENT_COMMANDS));
         while let Some(orders) = calls.recv().await {
             let (fleet, core, places) = (Arc::clone(&fleet), Arc::clone(&core), Arc::clone(&places));
             tokio::spawn(async move { core.push(Input::Fleet(carry_out(&fleet, &places, orders).await)) });
@@ -99,14 +99,16 @@ async fn carry_out(fleet: &Fleet, places: &Semaphore, orders: Vec<FleetOrder>) -
     let place = match task {
         // Metrics are worthless when they are late.
         FleetTask::Publish(_) => None,
-        FleetTask::Start | FleetTask::Stop | FleetTask::List => Some(timeout(PATIENCE, places.acquire()).await),
+        FleetTask::Start | FleetTask::Stop | FleetTask::List => Some(timeout(COMMAND_TIMEOUT, places.acquire()).await),
     };
     let answer = match &fleet.command {
-        _ if matches!(place, Some(Err(_))) => Err(format!("`fleet_command` was busy for {} s", PATIENCE.as_secs())),
+        _ if matches!(place, Some(Err(_))) => {
+            Err(format!("`fleet_command` was busy for {} s", COMMAND_TIMEOUT.as_secs()))
+        }
         Some(command) => run(command_of(command, &orders).env("MILLGRID_CLUSTER_ID", &fleet.cluster_id)).await,
         None => Err("this coordinator's configuration has no `fleet_command`".to_owned()),
     };
-    let answer = answer.unwrap_or_else(|error| Answer { error: Some(error), ..Answer::default() });
+    let answer = answer.unwrap_or_else(|error| CommandOutput { error: Some(error), ..CommandOutput::default() });
     if let Some(error) = &answer.error {
         warn!(?task, pool, group, machine = joined(&orders, |order| &order.machine), error, "`fleet_command` failed");
     }
@@ -119,7 +121,7 @@ async fn carry_out(fleet: &Fleet, places: &Semaphore, orders: Vec<FleetOrder>) -
     results
 }
 
-impl Answer {
+impl CommandOutput {
     /// The rest of each line that begins with this word.
     fn lines(&self, word: &'static str) -> impl Iterator<Item = &str> {
         self.output.lines().filter_map(move |line| line.strip_prefix(word)?.strip_prefix(' ')).map(str::trim)
@@ -205,11 +207,11 @@ fn command_of(command: &str, orders: &[FleetOrder]) -> Command {
 }
 
 /// Runs the command to its end. The reason for an exit code other than 0 is its last line on standard error.
-async fn run(command: &mut Command) -> Result<Answer, String> {
+async fn run(command: &mut Command) -> Result<CommandOutput, String> {
     let (mut guard, mut process) =
         spawn_guarded(command).map_err(|error| format!("`fleet_command` can't be run: {error}"))?;
-    let Ok(ended) = timeout(PATIENCE, hear_out(&mut process)).await else {
-        return Err(format!("`fleet_command` hasn't ended within {} s", PATIENCE.as_secs()));
+    let Ok(ended) = timeout(COMMAND_TIMEOUT, collect_output(&mut process)).await else {
+        return Err(format!("`fleet_command` hasn't ended within {} s", COMMAND_TIMEOUT.as_secs()));
     };
     // Processes that a finished command leaves running, such as a local worker, are meant to stay.
     let _ = guard.kill().await;
@@ -217,7 +219,7 @@ async fn run(command: &mut Command) -> Result<Answer, String> {
         ended.map_err(|error| format!("`fleet_command` can't be waited for: {error}"))?;
     let last = complained.lines().rev().find(|line| !line.trim().is_empty());
     let reason = || last.map_or_else(|| format!("`fleet_command` ended with {status}"), shortened);
-    Ok(Answer { output, error: (!status.success()).then(reason) })
+    Ok(CommandOutput { output, error: (!status.success()).then(reason) })
 }
 
 /// Starts a guard, and the command in the guard's process group. The guard kills that group when its standard input closes:
@@ -231,7 +233,7 @@ fn spawn_guarded(command: &mut Command) -> std::io::Result<(Child, Child)> {
 }
 
 /// Waits for the exit and collects the output. Children that keep the pipes open are not waited for.
-async fn hear_out(process: &mut Child) -> std::io::Result<(ExitStatus, String, String)> {
+async fn collect_output(process: &mut Child) -> std::io::Result<(ExitStatus, String, String)> {
     let (mut said, mut complained) = (Vec::new(), Vec::new());
     let status = {
         let (stdout, stderr) = (process.stdout.take(), process.stderr.take());
@@ -239,7 +241,7 @@ async fn hear_out(process: &mut Child) -> std::io::Result<(ExitStatus, String, S
         tokio::select! {
             _ = &mut reading => process.wait().await?,
             status = process.wait() => {
-                let _ = timeout(LAST_WORDS, &mut reading).await;
+                let _ = timeout(OUTPUT_DRAIN_TIMEOUT, &mut reading).await;
                 status?
             }
         }
@@ -251,7 +253,7 @@ async fn hear_out(process: &mut Child) -> std::io::Result<(ExitStatus, String, S
 /// Keeps the beginning of the output and discards the rest, so that the command never blocks on a full pipe.
 async fn read(stream: Option<impl AsyncRead + Unpin>, text: &mut Vec<u8>) {
     let Some(stream) = stream else { return };
-    let mut beginning = stream.take(MOST_BYTES);
+    let mut beginning = stream.take(MAX_BYTES);
     let _ = beginning.read_to_end(text).await;
     let _ = tokio::io::copy(&mut beginning.into_inner(), &mut tokio::io::sink()).await;
 }
@@ -303,7 +305,7 @@ mod tests {
         output.read_u8().await.expect("the child has been started");
         drop(guard);
         // The pipe ends only with the last process that holds it.
-        assert!(timeout(PATIENCE, output.read_to_end(&mut Vec::new())).await.is_ok());
+        assert!(timeout(COMMAND_TIMEOUT, output.read_to_end(&mut Vec::new())).await.is_ok());
     }
 
     #[tokio::test]

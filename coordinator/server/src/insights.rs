@@ -19,7 +19,7 @@ use std::{
 };
 
 use coordinator_core::{
-    CallId, Core, Input, Reading, Summary,
+    CallId, Core, GridReading, Input, Summary,
     series::{FINE_STEP_S, Samples},
 };
 use proto::internal::Sample;
@@ -33,7 +33,7 @@ const MAX_WAITING_OF_A_CALLER: usize = 64;
 
 enum Message {
     Summarize(CallId, Box<Summary>),
-    Read(Box<Reading>),
+    Read(Box<GridReading>),
 }
 
 /// The time series of this member, shared between the thread and the tasks that exchange samples with other members.

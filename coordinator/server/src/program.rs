@@ -20,7 +20,7 @@ use crate::{
     auth::{issuing::Issuer, tls},
     backup::{
         self,
-        restore::{self, Begun, NotBegun},
+        restore::{self, RestoreError, RestoreSummary},
     },
     checkpoints,
     cluster::member::{Member, Running},
@@ -72,7 +72,7 @@ fn runtime(name: &str, threads: usize) -> Runtime {
 }
 
 /// Prints the result of a restore or recovery, and returns the exit status.
-fn report(begun: &Result<Begun, NotBegun>) -> Exit {
+fn report(begun: &Result<RestoreSummary, RestoreError>) -> Exit {
     match begun {
         Ok(begun) => {
             println!("{begun}");

@@ -47,7 +47,7 @@ pub enum StsEndpoint {
 
 /// The failure to make a proof.
 #[derive(Debug, thiserror::Error)]
-pub enum NotProven {
+pub enum CallerProofError {
     /// The region's name can't be part of a host name.
     #[error("`{region}` isn't an AWS region; correct it in the configuration of the grid's coordinators")]
     Region {
@@ -108,17 +108,20 @@ pub fn host_of(service: &str, region: &str) -> Option<String> {
 /// Makes a proof of this program's AWS identity that is valid only for `binding`. The credentials come from the first
 /// of these that has any: the environment, the profile (`~/.aws/config`), the instance's metadata. `host` is the
 /// STS host that the verifier uses; empty for the standard one.
-pub async fn prove_caller(region: &str, host: &str, binding: &str) -> Result<CallerProof, NotProven> {
+pub async fn prove_caller(region: &str, host: &str, binding: &str) -> Result<CallerProof, CallerProofError> {
     let shared = load(Access { region: Some(region.to_owned()), ..Access::default() }).await;
     sign_caller(credentials_of(&shared).await?, region, host, binding, SystemTime::now())
 }
 
 /// Resolves this program's AWS credentials.
-pub(crate) async fn credentials_of(shared: &SdkConfig) -> Result<Credentials, NotProven> {
+pub(crate) async fn credentials_of(shared: &SdkConfig) -> Result<Credentials, CallerProofError> {
     let Some(provider) = shared.credentials_provider() else {
-        return Err(NotProven::Credentials { problem: "none are configured".to_owned() });
+        return Err(CallerProofError::Credentials { problem: "none are configured".to_owned() });
     };
-    provider.provide_credentials().await.map_err(|error| NotProven::Credentials { problem: crate::root_cause(&error) })
+    provider
+        .provide_credentials()
+        .await
+        .map_err(|error| CallerProofError::Credentials { problem: crate::root_cause(&error) })
 }
 
 /// Like [`prove_caller`], with given credentials and time.
@@ -128,8 +131,8 @@ pub fn sign_caller(
     host: &str,
     binding: &str,
     now: SystemTime,
-) -> Result<CallerProof, NotProven> {
-    let standard = sts_host(region).ok_or_else(|| NotProven::Region { region: region.to_owned() })?;
+) -> Result<CallerProof, CallerProofError> {
+    let standard = sts_host(region).ok_or_else(|| CallerProofError::Region { region: region.to_owned() })?;
     let url = format!("https://{}/", if host.is_empty() { &standard } else { host });
     let headers = [("content-type", CONTENT_TYPE), (BINDING, binding)];
     let request = SignableRequest::new("POST", &url, headers.into_iter(), SignableBody::Bytes(BODY.as_bytes()))?;

@@ -9,7 +9,7 @@ use aws_config::{
 use aws_sdk_s3::{Client, config::Credentials};
 use aws_types::service_config::ServiceConfigKey;
 
-use crate::{network, trouble::Tell};
+use crate::{network, trouble::RetryReporter};
 
 /// The default region, which S3-compatible services also assume.
 const REGION: &str = "us-east-1";
@@ -42,7 +42,7 @@ pub async fn connect(access: Access) -> Client {
     let is_foreign = endpoint.is_some() || configured_endpoint(&shared, "S3").is_some();
     let mut config = aws_sdk_s3::config::Builder::from(&shared).force_path_style(is_foreign);
     if let Some(on_try) = on_try {
-        config = config.interceptor(Tell(on_try));
+        config = config.interceptor(RetryReporter(on_try));
     }
     if let Some(url) = endpoint {
         // The SDK refuses to combine an endpoint with these two settings, which are meant for the other services.

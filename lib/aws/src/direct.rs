@@ -33,10 +33,10 @@ use tokio::{sync::Mutex, time::timeout};
 
 use crate::{Access, caller::credentials_of, load, network::connector};
 
-/// A bucket's route is used so long. Temporary credentials are replaced minutes before they expire.
-const FRESH: Duration = Duration::from_secs(60);
-/// After a failure a bucket is left to the SDK so long: a service in trouble gets no extra requests.
-const PAUSE: Duration = Duration::from_secs(10);
+/// The time for which a bucket's route is cached. Temporary credentials are replaced minutes before they expire.
+const ROUTE_TTL: Duration = Duration::from_secs(60);
+/// The time after a failure during which only the SDK is used, so that a failing service gets no extra requests.
+const FAILURE_BACKOFF: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The key whose address shows where a bucket is; it is never requested.
 const SAMPLE_KEY: &str = "sample";
@@ -47,7 +47,7 @@ pub struct Direct {
     shared: SdkConfig,
     client: Client,
     connector: SharedHttpConnector,
-    buckets: Mutex<HashMap<String, Known>>,
+    buckets: Mutex<HashMap<String, CachedRoute>>,
 }
 
 /// A request about one object.
@@ -67,7 +67,7 @@ pub struct Request<'a> {
     pub body: Bytes,
 }
 
-struct Known {
+struct CachedRoute {
     until: Instant,
     /// The bucket's route; `None` leaves the bucket to the SDK.
     route: Option<Arc<Route>>,
@@ -103,7 +103,7 @@ impl Direct {
             Ok(_) => {}
             Err(_) => tell(Some("S3 doesn't answer".to_owned())),
         }
-        let paused = Known { until: Instant::now() + PAUSE, route: None };
+        let paused = CachedRoute { until: Instant::now() + FAILURE_BACKOFF, route: None };
         self.buckets.lock().await.insert(request.bucket.to_owned(), paused);
         None
     }
@@ -123,7 +123,7 @@ impl Direct {
             .ok()
             .flatten()
             .map(Arc::new);
-        buckets.insert(bucket.to_owned(), Known { until: now + FRESH, route: route.clone() });
+        buckets.insert(bucket.to_owned(), CachedRoute { until: now + ROUTE_TTL, route: route.clone() });
         route
     }
 }
@@ -132,7 +132,7 @@ impl Route {
     /// Reads host, path and region from a URL that the SDK has presigned, so that all its rules for endpoints hold.
     async fn find(client: &Client, shared: &SdkConfig, bucket: &str) -> Option<Self> {
         let sample = client.get_object().bucket(bucket).key(SAMPLE_KEY);
-        let sample = sample.presigned(PresigningConfig::expires_in(FRESH).ok()?).await.ok()?;
+        let sample = sample.presigned(PresigningConfig::expires_in(ROUTE_TTL).ok()?).await.ok()?;
         let (url, query) = sample.uri().split_once('?')?;
         let (_, scope) = form_urlencoded::parse(query.as_bytes()).find(|(name, _)| name == "X-Amz-Credential")?;
         let (_, region) = scope.strip_suffix("/s3/aws4_request")?.rsplit_once('/')?;

@@ -18,7 +18,7 @@ mod tests;
 mod trouble;
 
 pub use absent::is_absent;
-pub use caller::{CallerProof, NotProven, prove_caller};
+pub use caller::{CallerProof, CallerProofError, prove_caller};
 pub use client::{Access, configured_endpoint, connect, load};
 pub use error::CallError;
 pub use network::network;

@@ -9,11 +9,11 @@ use aws_sdk_s3::{
 
 /// Passes the result of each try to a callback: its transient error, or `None` on success.
 #[derive(Debug)]
-pub(crate) struct Tell(pub fn(Option<String>));
+pub(crate) struct RetryReporter(pub fn(Option<String>));
 
-impl Intercept for Tell {
+impl Intercept for RetryReporter {
     fn name(&self) -> &'static str {
-        "Tell"
+        "RetryReporter"
     }
 
     fn read_after_attempt(

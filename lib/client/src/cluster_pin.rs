@@ -9,15 +9,15 @@ use std::{
 use proto::v1::{GetMemberRequest, cluster_service_client::ClusterServiceClient};
 use tokio::time::timeout;
 
-use crate::{connections::Channel, error::Trouble, known_clusters::Known, settings::Settings};
+use crate::{connections::Channel, error::TryError, known_clusters::KnownClustersFile, settings::Settings};
 
 /// Timeout of the `GetMember` call on a new connection.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The cluster of one client.
-pub(crate) struct Belonging {
+pub(crate) struct ClusterPin {
     cluster: Mutex<Cluster>,
-    known: Option<Known>,
+    known: Option<KnownClustersFile>,
 }
 
 struct Cluster {
@@ -28,31 +28,31 @@ struct Cluster {
     on_other_release: Option<fn(&str)>,
 }
 
-impl Belonging {
+impl ClusterPin {
     pub(crate) fn new(settings: &Settings) -> Self {
-        let known = Known::of(settings);
-        let (id, remembered) = known.as_ref().map_or((None, true), Known::cluster);
+        let known = KnownClustersFile::of(settings);
+        let (id, remembered) = known.as_ref().map_or((None, true), KnownClustersFile::cluster);
         Self { cluster: Mutex::new(Cluster { id, remembered, on_other_release: settings.on_other_release }), known }
     }
 
     /// Checks a coordinator's cluster id. Returns false if it has no cluster yet and must be checked again.
-    pub(crate) async fn check(&self, channel: &Channel) -> Result<bool, Trouble> {
+    pub(crate) async fn check(&self, channel: &Channel) -> Result<bool, TryError> {
         let mut client = ClusterServiceClient::new(channel.clone());
         let member = match timeout(ANSWER_TIMEOUT, client.get_member(GetMemberRequest {})).await {
             Ok(Ok(answer)) => answer.into_inner(),
-            Ok(Err(status)) => match Trouble::from_status(&status, "") {
+            Ok(Err(status)) => match TryError::from_status(&status, "") {
                 // The coordinator lacks this call or denies it to us. The next call will report any real problem.
-                Trouble::Final(_) => return Ok(true),
+                TryError::Final(_) => return Ok(true),
                 trouble => return Err(trouble),
             },
-            Err(_) => return Err(Trouble::Silence),
+            Err(_) => return Err(TryError::Silence),
         };
         if member.cluster_id.is_empty() {
             return Ok(false);
         }
         let mut cluster = self.cluster.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(expected) = cluster.id.as_ref().filter(|id| **id != member.cluster_id) {
-            return Err(Trouble::OtherCluster { found: member.cluster_id, expected: expected.clone() });
+            return Err(TryError::OtherCluster { found: member.cluster_id, expected: expected.clone() });
         }
         // One coordinator that was made a grid of its own by mistake must not stand for all endpoints from now on.
         let whole = self.known.as_ref().is_some_and(|known| member.members.len() >= known.endpoints());

@@ -21,9 +21,9 @@ use tonic::{
 };
 
 use crate::{
-    cluster_pin::Belonging,
+    cluster_pin::ClusterPin,
     credentials::{Credentials, Pems},
-    error::{Error, Trouble},
+    error::{Error, TryError},
     settings::Settings,
 };
 
@@ -58,7 +58,7 @@ impl Interceptor for Token {
 pub(crate) struct Connections {
     slots: Vec<Slot>,
     good: AtomicUsize,
-    belonging: Belonging,
+    belonging: ClusterPin,
     credentials: Credentials,
     is_nobody: bool,
 }
@@ -101,7 +101,7 @@ impl Connections {
             slots,
             good,
             credentials,
-            belonging: Belonging::new(settings),
+            belonging: ClusterPin::new(settings),
             is_nobody: settings.cert_pem.is_empty(),
         })
     }
@@ -121,7 +121,7 @@ impl Connections {
     }
 
     /// A connection to an endpoint.
-    pub(crate) async fn get(&self, index: usize) -> Result<Connection, Trouble> {
+    pub(crate) async fn get(&self, index: usize) -> Result<Connection, TryError> {
         let slot = &self.slots[index];
         // Held while connecting, so that a hundred callers make one connection.
         let mut channel = slot.channel.lock().await;
@@ -214,16 +214,16 @@ impl Slot {
         Ok(Self::with(url, endpoint, Token(Some(token)), Some(folder)))
     }
 
-    async fn connect(&self, pems: &Pems) -> Result<Channel, Trouble> {
+    async fn connect(&self, pems: &Pems) -> Result<Channel, TryError> {
         let mut endpoint = self.endpoint.clone();
         if !self.url.starts_with(SOCKET) {
             let tls = pems.tls().timeout(CONNECT_TIMEOUT);
-            endpoint = endpoint.tls_config(tls).map_err(|error| Trouble::from_transport(&error))?;
+            endpoint = endpoint.tls_config(tls).map_err(|error| TryError::from_transport(&error))?;
         }
         match tokio::time::timeout(CONNECT_TIMEOUT, endpoint.connect()).await {
             Ok(Ok(channel)) => Ok(InterceptedService::new(channel, self.token.clone())),
-            Ok(Err(error)) => Err(Trouble::from_transport(&error)),
-            Err(_) => Err(Trouble::Transport("the connection attempt timed out".to_owned())),
+            Ok(Err(error)) => Err(TryError::from_transport(&error)),
+            Err(_) => Err(TryError::Transport("the connection attempt timed out".to_owned())),
         }
     }
 }

@@ -16,7 +16,7 @@ use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 use crate::{Settings, certificate_validity};
 
 /// The files are read at most once in this time.
-const LOOK: Duration = Duration::from_millis(250);
+const RELOAD_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The PEM files with a caller's identity and the authorities it trusts.
 #[derive(Debug, Clone)]
@@ -53,7 +53,7 @@ impl Credentials {
     /// The certificates for a new connection. Files that are gone or half written change nothing.
     pub fn current(&self) -> Arc<Pems> {
         let (looked, known) = &mut *self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(files) = self.files.as_ref().filter(|_| looked.elapsed() >= LOOK) {
+        if let Some(files) = self.files.as_ref().filter(|_| looked.elapsed() >= RELOAD_INTERVAL) {
             *looked = Instant::now();
             if let Some(pems) = Pems::read(files).filter(|pems| *pems != **known && pems.are_usable()) {
                 *known = Arc::new(pems);

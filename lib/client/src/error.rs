@@ -180,7 +180,7 @@ fn seconds(duration: &Duration) -> String {
 
 /// The failure of one try of a call.
 #[derive(Debug)]
-pub(crate) enum Trouble {
+pub(crate) enum TryError {
     /// The connection failed before any answer arrived.
     Transport(String),
     /// The certificates don't go together.
@@ -196,9 +196,9 @@ pub(crate) enum Trouble {
 }
 
 /// The longest retry delay of `RESOURCE_EXHAUSTED` that is retried; a longer delay fails the call.
-const PATIENCE_WHEN_FULL: Duration = Duration::from_secs(1);
+const MAX_EXHAUSTED_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-impl Trouble {
+impl TryError {
     /// Sorts a status by who made it: the transport on this side, or a coordinator.
     pub(crate) fn from_status(status: &Status, request_id: &str) -> Self {
         // A status of a coordinator came as a trailer and has no source. The generated code makes one without a
@@ -211,7 +211,7 @@ impl Trouble {
             return Self::Transport("the connection was lost".to_owned());
         }
         let answer = Box::new(Answer::from_status(status, request_id));
-        let briefly_full = answer.retry_after.is_some_and(|after| after <= PATIENCE_WHEN_FULL);
+        let briefly_full = answer.retry_after.is_some_and(|after| after <= MAX_EXHAUSTED_RETRY_DELAY);
         match status.code() {
             Code::Unavailable | Code::Aborted | Code::DeadlineExceeded => Self::Passing(answer),
             Code::ResourceExhausted if briefly_full => Self::Passing(answer),

@@ -13,7 +13,7 @@ use tonic::{Code, Response, Status, Streaming};
 use crate::{
     backoff::Pauses,
     connections::{Channel, Connection, Connections},
-    error::{Answer, Error, Trouble},
+    error::{Answer, Error, TryError},
     settings::Settings,
 };
 
@@ -22,10 +22,10 @@ use crate::{
 const TRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A warning is logged when no coordinator has answered for this long.
-const SILENCE_TO_TELL: Duration = Duration::from_secs(5);
+const SILENCE_WARNING_DELAY: Duration = Duration::from_secs(5);
 
-/// Calls and streams that wait at the same time share one notice; the next comes after so long at the earliest.
-const BETWEEN_NOTICES: Duration = Duration::from_secs(120);
+/// The shortest interval between two notices. Calls and streams that wait at the same time share one.
+const MIN_NOTICE_INTERVAL: Duration = Duration::from_secs(120);
 
 /// A grid, through whichever of its coordinators answers. Cheap to clone; clones share their connections.
 #[derive(Clone)]
@@ -39,7 +39,7 @@ pub struct Grid {
 }
 
 /// The most informative failure so far, reported when a call times out. Later variants take precedence.
-enum Best {
+enum BestFailure {
     /// No coordinator was reached.
     Nobody(String),
     /// A coordinator was reached that refuses this certificate, or has one that is not accepted.
@@ -52,7 +52,7 @@ enum Best {
     Said(Box<Answer>),
 }
 
-impl std::fmt::Display for Best {
+impl std::fmt::Display for BestFailure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Nobody(why) => f.write_str(why),
@@ -64,7 +64,7 @@ impl std::fmt::Display for Best {
     }
 }
 
-impl Best {
+impl BestFailure {
     fn learn(&mut self, news: Self) {
         if news.weight() >= self.weight() {
             *self = news;
@@ -158,7 +158,7 @@ impl Grid {
     /// Logs why a call is still waiting, unless another call has just done so.
     pub(crate) fn notice(&self, text: &str) {
         let mut last = self.last_notice.lock().unwrap_or_else(PoisonError::into_inner);
-        if last.is_none_or(|last| last.elapsed() >= BETWEEN_NOTICES) {
+        if last.is_none_or(|last| last.elapsed() >= MIN_NOTICE_INTERVAL) {
             *last = Some(Instant::now());
             tracing::warn!("{text}");
         }
@@ -192,7 +192,7 @@ impl Grid {
         // Endpoints with a certificate or cluster mismatch. Once that is all of them, retrying is useless.
         let mut strangers = BTreeSet::new();
         let (mut told, mut left_out) = (false, false);
-        let mut best = Best::Nobody(format!("{}: not tried yet", self.connections.url(self.connections.good())));
+        let mut best = BestFailure::Nobody(format!("{}: not tried yet", self.connections.url(self.connections.good())));
         loop {
             let now = Instant::now();
             if deadline.is_some_and(|deadline| now >= deadline) {
@@ -206,21 +206,21 @@ impl Grid {
             let url = self.connections.url(slot);
             tracing::debug!(url, ?trouble, "a try failed");
             match trouble {
-                Trouble::Final(answer) => return Err(Error::Refused(answer)),
-                Trouble::Passing(answer) => {
+                TryError::Final(answer) => return Err(Error::Refused(answer)),
+                TryError::Passing(answer) => {
                     strangers.clear();
-                    best.learn(Best::Said(answer));
+                    best.learn(BestFailure::Said(answer));
                 }
-                Trouble::Silence => best.learn(Best::Silence),
-                Trouble::Transport(why) => best.learn(Best::Nobody(format!("{url}: {why}"))),
-                Trouble::Identity(problem) => {
+                TryError::Silence => best.learn(BestFailure::Silence),
+                TryError::Transport(why) => best.learn(BestFailure::Nobody(format!("{url}: {why}"))),
+                TryError::Identity(problem) => {
                     strangers.insert(slot);
-                    best.learn(Best::Stranger { endpoint: url.to_owned(), problem });
+                    best.learn(BestFailure::Stranger { endpoint: url.to_owned(), problem });
                     if strangers.len() >= self.connections.len() {
                         return Err(best.into_error(started.elapsed(), request_id));
                     }
                 }
-                Trouble::OtherCluster { found, expected } => {
+                TryError::OtherCluster { found, expected } => {
                     strangers.insert(slot);
                     let error = Error::OtherCluster { endpoint: url.to_owned(), found, expected };
                     if strangers.len() >= self.connections.len() {
@@ -229,13 +229,13 @@ impl Grid {
                     if !std::mem::replace(&mut left_out, true) {
                         tracing::warn!("{error}; skipping this endpoint");
                     }
-                    best.learn(Best::Elsewhere(error));
+                    best.learn(BestFailure::Elsewhere(error));
                 }
             }
-            if !told && started.elapsed() > SILENCE_TO_TELL {
+            if !told && started.elapsed() > SILENCE_WARNING_DELAY {
                 told = true;
                 self.notice(&match &best {
-                    Best::Said(_) => format!("{best}; still trying"),
+                    BestFailure::Said(_) => format!("{best}; still trying"),
                     _ => format!("no coordinator answers; still trying ({best})"),
                 });
             }
@@ -249,7 +249,7 @@ impl Grid {
         until: Instant,
         request_id: &str,
         attempt: &F,
-    ) -> Result<(Connection, T), (usize, Trouble)>
+    ) -> Result<(Connection, T), (usize, TryError)>
     where
         F: Fn(Channel) -> A,
         A: Future<Output = Result<Response<T>, Status>>,
@@ -259,19 +259,19 @@ impl Grid {
             Ok(Ok(connection)) => connection,
             failed => {
                 self.connections.rotate(slot);
-                let too_late = || Trouble::Transport("no connection in time".to_owned());
+                let too_late = || TryError::Transport("no connection in time".to_owned());
                 return Err((slot, failed.map_or_else(|_| too_late(), |made| made.err().unwrap_or_else(too_late))));
             }
         };
         let trouble = match timeout_at(until, attempt(connection.channel.clone())).await {
             Ok(Ok(response)) => return Ok((connection, response.into_inner())),
-            Ok(Err(status)) => Trouble::from_status(&status, request_id),
-            Err(_) => Trouble::Silence,
+            Ok(Err(status)) => TryError::from_status(&status, request_id),
+            Err(_) => TryError::Silence,
         };
         match trouble {
             // The connection is sound, since it delivered the refusal.
-            Trouble::Final(_) => {}
-            Trouble::Passing(_) => self.connections.rotate(slot),
+            TryError::Final(_) => {}
+            TryError::Passing(_) => self.connections.rotate(slot),
             _ => self.connections.discard(&connection).await,
         }
         Err((slot, trouble))

@@ -19,7 +19,7 @@ use crate::settings::Settings;
 /// # Errors
 /// When the file cannot be read or written.
 pub fn accept_cluster(settings: &Settings, cluster_id: &str) -> io::Result<()> {
-    Known::of(settings).map_or(Ok(()), |known| known.remember(cluster_id))
+    KnownClustersFile::of(settings).map_or(Ok(()), |known| known.remember(cluster_id))
 }
 
 /// The most lines that the file keeps; the oldest are dropped.
@@ -29,13 +29,13 @@ const MAX_BYTES: u64 = 1 << 20;
 
 /// The file of known clusters, and this client's keys in it.
 #[derive(Debug, Clone)]
-pub(crate) struct Known {
+pub(crate) struct KnownClustersFile {
     path: PathBuf,
     authority: String,
     endpoints: Vec<String>,
 }
 
-impl Known {
+impl KnownClustersFile {
     /// The file that the settings name, if any.
     pub(crate) fn of(settings: &Settings) -> Option<Self> {
         let digest = Sha256::digest(&settings.ca_pem);
@@ -102,11 +102,11 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn known(folder: &Path, endpoints: &[&str], ca: &str) -> Known {
+    fn known(folder: &Path, endpoints: &[&str], ca: &str) -> KnownClustersFile {
         let endpoints = endpoints.iter().map(|url| (*url).to_owned()).collect();
         let mut settings = Settings::new(endpoints, ca.into(), Vec::new(), Vec::new());
         settings.known_clusters = Some(folder.join("state/clusters"));
-        Known::of(&settings).unwrap()
+        KnownClustersFile::of(&settings).unwrap()
     }
 
     #[test]

@@ -5,10 +5,10 @@ use proto::v1::{LogStream, ReadLogsRequest, ReadLogsResponse, job_service_client
 use tokio::time::{Duration, Instant};
 use tonic::Streaming;
 
-use crate::{Answer, Connection, Error, Grid, backoff::Pauses, error::Trouble};
+use crate::{Answer, Connection, Error, Grid, backoff::Pauses, error::TryError};
 
 /// After this long without data, the reason for the delay is logged as a warning.
-const TROUBLE_TO_TELL: Duration = Duration::from_secs(3);
+const STALL_WARNING_DELAY: Duration = Duration::from_secs(3);
 
 /// Some bytes of a task's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,9 +81,9 @@ impl Logs {
                 Ok(Some(message)) => {
                     self.pauses = self.grid.pauses();
                     match self.take(message) {
-                        Taken::Piece(piece) => return Ok(Some(piece)),
-                        Taken::Nothing => {}
-                        Taken::Skipped => self.open = None,
+                        MessageOutcome::Piece(piece) => return Ok(Some(piece)),
+                        MessageOutcome::Nothing => {}
+                        MessageOutcome::Skipped => self.open = None,
                     }
                     continue;
                 }
@@ -97,13 +97,16 @@ impl Logs {
                     continue;
                 }
                 Ok(None) => return Ok(None),
-                Err(status) => match Trouble::from_status(&status, "") {
-                    Trouble::Final(answer) => return Err(Error::Refused(answer)),
-                    Trouble::Passing(answer) => passing = Some(answer),
-                    Trouble::Transport(_) | Trouble::Identity(_) | Trouble::OtherCluster { .. } | Trouble::Silence => {}
+                Err(status) => match TryError::from_status(&status, "") {
+                    TryError::Final(answer) => return Err(Error::Refused(answer)),
+                    TryError::Passing(answer) => passing = Some(answer),
+                    TryError::Transport(_)
+                    | TryError::Identity(_)
+                    | TryError::OtherCluster { .. }
+                    | TryError::Silence => {}
                 },
             }
-            if let Some(answer) = passing.as_ref().filter(|_| !told && started.elapsed() >= TROUBLE_TO_TELL) {
+            if let Some(answer) = passing.as_ref().filter(|_| !told && started.elapsed() >= STALL_WARNING_DELAY) {
                 told = true;
                 self.grid.notice(&format!("the log can't be read yet; still trying ({})", answer.message));
             }
@@ -134,9 +137,9 @@ impl Logs {
     }
 
     /// Drops bytes that were already delivered, and advances the stream's position.
-    fn take(&mut self, message: ReadLogsResponse) -> Taken {
+    fn take(&mut self, message: ReadLogsResponse) -> MessageOutcome {
         if message.attempt < self.attempt {
-            return Taken::Nothing;
+            return MessageOutcome::Nothing;
         }
         if message.attempt > self.attempt {
             self.later = self.attempt != 0;
@@ -148,15 +151,15 @@ impl Logs {
         let position = match stream {
             LogStream::Stdout => &mut self.stdout,
             LogStream::Stderr => &mut self.stderr,
-            LogStream::Unspecified => return Taken::Nothing,
+            LogStream::Unspecified => return MessageOutcome::Nothing,
         };
         if position.ended {
-            return Taken::Nothing;
+            return MessageOutcome::Nothing;
         }
         let expected = position.next.or(begin).unwrap_or(message.offset);
         if message.offset > expected && !self.narrowed {
             // The offsets were those of an earlier attempt. A request by number gets this attempt from its start.
-            return Taken::Skipped;
+            return MessageOutcome::Skipped;
         }
         let known = usize::try_from(expected.saturating_sub(message.offset)).unwrap_or(usize::MAX);
         let data = message.data.slice(known.min(message.data.len())..);
@@ -164,15 +167,15 @@ impl Logs {
         position.next = Some(offset + data.len() as u64 + message.lost_bytes);
         position.ended = message.end;
         if data.is_empty() && message.lost_bytes == 0 && !message.end {
-            return Taken::Nothing;
+            return MessageOutcome::Nothing;
         }
         let (attempt, lost_bytes, end) = (message.attempt, message.lost_bytes, message.end);
-        Taken::Piece(Piece { stream, attempt, offset, data, lost_bytes, end })
+        MessageOutcome::Piece(Piece { stream, attempt, offset, data, lost_bytes, end })
     }
 }
 
 /// The result of processing one message.
-enum Taken {
+enum MessageOutcome {
     Piece(Piece),
     /// The message held nothing new.
     Nothing,

@@ -9,10 +9,10 @@ use tokio::{sync::mpsc, time::Instant};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Streaming};
 
-use crate::{Answer, Connection, Error, Grid, backoff::Pauses, error::Trouble, request_id};
+use crate::{Answer, Connection, Error, Grid, backoff::Pauses, error::TryError, request_id};
 
 /// Jobs that may be unanswered: as many as the grid keeps answers for, less what is on its way.
-const UNANSWERED: usize = proto::limits::STREAM_UNANSWERED as usize / 2;
+const MAX_UNANSWERED_JOBS: usize = proto::limits::STREAM_UNANSWERED as usize / 2;
 /// The most jobs in one message.
 const BATCH: usize = 256;
 
@@ -43,7 +43,7 @@ pub struct JobStream {
     /// The number of unanswered jobs that were sent on the current connection.
     sent: usize,
     decided: VecDeque<Decided>,
-    open: Option<Open>,
+    open: Option<OpenStream>,
     pauses: Pauses,
 }
 
@@ -56,7 +56,7 @@ pub struct Decided {
     pub job: Result<u64, Box<Answer>>,
 }
 
-struct Open {
+struct OpenStream {
     connection: Connection,
     messages: mpsc::UnboundedSender<StreamJobsRequest>,
     answers: Streaming<StreamJobsResponse>,
@@ -84,7 +84,7 @@ impl JobStream {
     /// see [`Self::next`]; but a job with a field that the grid doesn't know is an error, and gets no number.
     pub async fn submit(&mut self, spec: JobSpec) -> Result<u64, Error> {
         self.grid.jobs().check_fields(std::slice::from_ref(&spec)).await?;
-        while self.unanswered.len() >= UNANSWERED {
+        while self.unanswered.len() >= MAX_UNANSWERED_JOBS {
             self.exchange().await?;
         }
         self.unanswered.push_back(spec);
@@ -147,7 +147,7 @@ impl JobStream {
         Ok(())
     }
 
-    async fn connected(&mut self) -> Result<&mut Open, Error> {
+    async fn connected(&mut self) -> Result<&mut OpenStream, Error> {
         if self.open.is_none() {
             self.sent = 0;
             let call = |channel| {
@@ -159,7 +159,7 @@ impl JobStream {
                 }
             };
             let (connection, (messages, answers)) = self.grid.call_until(self.grid.deadline(), "", call).await?;
-            self.open = Some(Open { connection, messages, answers });
+            self.open = Some(OpenStream { connection, messages, answers });
         }
         Ok(self.open.as_mut().expect("it was opened"))
     }
@@ -198,7 +198,7 @@ impl JobStream {
             Ok(None) if self.unanswered.is_empty() => return Ok(None),
             Ok(None) => {}
             Err(status) => {
-                if let Trouble::Final(answer) = Trouble::from_status(&status, &self.id) {
+                if let TryError::Final(answer) = TryError::from_status(&status, &self.id) {
                     return Err(Error::Refused(answer));
                 }
             }

@@ -4,7 +4,7 @@ use proto::v1::{WatchJobsRequest, WatchJobsResponse, job_service_client::JobServ
 use tokio::time::Instant;
 use tonic::Streaming;
 
-use crate::{Connection, Error, Grid, backoff::Pauses, error::Trouble};
+use crate::{Connection, Error, Grid, backoff::Pauses, error::TryError};
 
 /// Changes of jobs in the order of the log, without a gap: where a stream breaks, the next begins with the last token.
 /// Only the last part of a large change has a token, so the parts before a break may come again.
@@ -59,7 +59,7 @@ impl Watch {
                 }
                 Ok(None) => {}
                 Err(status) => {
-                    if let Trouble::Final(answer) = Trouble::from_status(&status, "") {
+                    if let TryError::Final(answer) = TryError::from_status(&status, "") {
                         return Err(Error::Refused(answer));
                     }
                 }

@@ -6,7 +6,7 @@ mod fake;
 use std::time::{Duration, Instant};
 
 use client::{Error, Grid, Settings};
-use fake::{Authority, Coordinator, Next};
+use fake::{Authority, Coordinator, NextAnswer};
 use proto::v1::{
     Checkpoint, GetJobRequest, Image, JobSpec, LogStream, Output, PlanJobsRequest, ReadLogsRequest, SubmitJobRequest,
     SubmitJobsRequest, WatchJobsRequest,
@@ -27,8 +27,8 @@ fn submit() -> SubmitJobRequest {
 async fn a_write_is_repeated_under_one_request_id_until_it_is_answered() {
     let authority = Authority::new();
     let (one, two) = (Coordinator::start(&authority).await, Coordinator::start(&authority).await);
-    one.say([Next::Unavailable, Next::Unavailable, Next::Aborted]);
-    two.say([Next::Unavailable, Next::Aborted, Next::Unavailable]);
+    one.say([NextAnswer::Unavailable, NextAnswer::Unavailable, NextAnswer::Aborted]);
+    two.say([NextAnswer::Unavailable, NextAnswer::Aborted, NextAnswer::Unavailable]);
     let grid = Grid::connect(settings(&authority, &[&one, &two])).unwrap();
     let job = grid.jobs().submit(submit()).await.unwrap();
     assert_eq!(job.id, 1);
@@ -43,7 +43,7 @@ async fn a_write_is_repeated_under_one_request_id_until_it_is_answered() {
 async fn a_refusal_is_final_and_keeps_its_details() {
     let authority = Authority::new();
     let one = Coordinator::start(&authority).await;
-    one.say([Next::Refuse]);
+    one.say([NextAnswer::Refuse]);
     let grid = Grid::connect(settings(&authority, &[&one])).unwrap();
     let error = grid.jobs().submit(submit()).await.unwrap_err();
     assert_eq!(error.code(), Code::InvalidArgument);
@@ -57,8 +57,8 @@ async fn another_release_is_told_once_however_many_coordinators_have_it() {
     static TOLD: std::sync::Mutex<Vec<String>> = std::sync::Mutex::new(Vec::new());
     let authority = Authority::new();
     let (one, two) = (Coordinator::start(&authority).await, Coordinator::start(&authority).await);
-    one.say([Next::Unavailable]);
-    two.say([Next::Unavailable]);
+    one.say([NextAnswer::Unavailable]);
+    two.say([NextAnswer::Unavailable]);
     let mut settings = settings(&authority, &[&one, &two]);
     settings.on_other_release = Some(|release| TOLD.lock().unwrap().push(release.to_owned()));
     Grid::connect(settings).unwrap().jobs().submit(submit()).await.unwrap();
@@ -71,8 +71,8 @@ async fn a_dead_coordinator_costs_no_time() {
     let (mut one, two) = (Coordinator::start(&authority).await, Coordinator::start(&authority).await);
     let grid = Grid::connect(settings(&authority, &[&one, &two])).unwrap();
     // The refusals make the client connect to both coordinators, whichever it tries first.
-    one.say([Next::Unavailable]);
-    two.say([Next::Unavailable]);
+    one.say([NextAnswer::Unavailable]);
+    two.say([NextAnswer::Unavailable]);
     grid.jobs().submit(submit()).await.unwrap();
     one.stop().await;
     let started = Instant::now();
@@ -89,9 +89,9 @@ async fn a_coordinator_that_says_nothing_is_told_from_one_that_is_not_there() {
     let settings = settings(&authority, &[&one]);
     let brief = Settings { timeout: Duration::from_millis(300), ..settings };
     let grid = Grid::connect(brief.clone()).unwrap();
-    one.say([Next::Silence]);
+    one.say([NextAnswer::Silence]);
     assert!(matches!(grid.jobs().submit(submit()).await, Err(Error::TimedOut { .. })));
-    one.say(std::iter::repeat_n(Next::Unavailable, 1000));
+    one.say(std::iter::repeat_n(NextAnswer::Unavailable, 1000));
     assert!(matches!(grid.jobs().submit(submit()).await, Err(Error::Unavailable { .. })));
     one.stop().await;
     let grid = Grid::connect(brief).unwrap();

@@ -23,7 +23,7 @@ use url::Url;
 use crate::transport;
 pub use origin::Origin;
 pub use route::Proxy;
-use route::{NotPublic, Routes};
+use route::{PrivateAddressError, Routes};
 
 const REDIRECTS: usize = 5;
 /// The most consecutive tries to resume a broken body without receiving a byte.
@@ -31,7 +31,7 @@ const RESUMES: u32 = 4;
 /// The pause before the first of these tries; each further one is four times as long.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 /// Timeout for a response's headers, and between two pieces of its body.
-const SILENCE: Duration = Duration::from_secs(60);
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// Bytes a second below which, on average, a server is given up.
 const SLOWEST: u64 = 32 << 10;
 
@@ -40,7 +40,7 @@ const UNKNOWN_HOST: [&str; 2] = ["Name or service not known", "Name does not res
 
 /// The failure of a download.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub enum DownloadError {
     /// The URL, or a redirect's target, is not a valid HTTPS URL.
     #[error("the URL or a redirect is not of the form https://HOST/PATH")]
     Address,
@@ -72,9 +72,11 @@ pub enum Failure {
     Network(#[from] io::Error),
 }
 
-impl From<reqwest::Error> for Failure {
+impl From<reqwest::Error> for DownloadError {
     fn from(error: reqwest::Error) -> Self {
-        if let Some(NotPublic(host)) = transport::causes(&error).find_map(|cause| cause.downcast_ref::<NotPublic>()) {
+        if let Some(PrivateAddressError(host)) =
+            transport::causes(&error).find_map(|cause| cause.downcast_ref::<PrivateAddressError>())
+        {
             return Self::NotPublic(host.clone());
         }
         if error.is_builder() {
@@ -86,7 +88,7 @@ impl From<reqwest::Error> for Failure {
     }
 }
 
-impl Failure {
+impl DownloadError {
     /// Whether another try may fare better.
     pub fn may_pass(&self) -> bool {
         match self {
@@ -108,7 +110,7 @@ impl Failure {
 /// A download in progress. The caller checks its content: a server that names no version may have another file
 /// after a break.
 pub struct Download {
-    way: Way,
+    way: DownloadTarget,
     response: Response,
     /// The value of `If-Range`.
     version: Option<HeaderValue>,
@@ -134,7 +136,7 @@ pub struct Downloader {
     routes: Arc<Routes>,
 }
 
-struct Way {
+struct DownloadTarget {
     url: Url,
     options: Options,
     routes: Arc<Routes>,
@@ -152,7 +154,7 @@ impl Downloader {
     }
 
     /// Asks for a file of at most `most_bytes`.
-    pub async fn get(&self, url: &str, most_bytes: u64, options: Options) -> Result<Download, Failure> {
+    pub async fn get(&self, url: &str, most_bytes: u64, options: Options) -> Result<Download, DownloadError> {
         let way = self.way(url, options)?;
         let response = way.open(Method::GET, 0, None).await?;
         // A weak tag allows no condition, not even one by date (RFC 9110, 13.1.5).
@@ -160,18 +162,22 @@ impl Downloader {
         let version = version.filter(|version| !version.as_bytes().starts_with(b"W/")).cloned();
         let length = response.content_length();
         if length.is_some_and(|length| length > most_bytes) {
-            return Err(Failure::Long(most_bytes));
+            return Err(DownloadError::Long(most_bytes));
         }
         Ok(Download { way, response, version, length, received: 0, most_bytes, resumes: 0, began: Instant::now() })
     }
 
     /// Asks for a file's headers alone.
-    pub async fn head(&self, url: &str, options: Options) -> Result<HeaderMap, Failure> {
+    pub async fn head(&self, url: &str, options: Options) -> Result<HeaderMap, DownloadError> {
         Ok(self.way(url, options)?.open(Method::HEAD, 0, None).await?.headers().clone())
     }
 
-    fn way(&self, url: &str, options: Options) -> Result<Way, Failure> {
-        Ok(Way { url: crate::parse(url).ok_or(Failure::Address)?, options, routes: Arc::clone(&self.routes) })
+    fn way(&self, url: &str, options: Options) -> Result<DownloadTarget, DownloadError> {
+        Ok(DownloadTarget {
+            url: crate::parse(url).ok_or(DownloadError::Address)?,
+            options,
+            routes: Arc::clone(&self.routes),
+        })
     }
 }
 
@@ -182,21 +188,22 @@ impl Download {
     }
 
     /// The next bytes; `None` at the end.
-    pub async fn more(&mut self) -> Result<Option<Bytes>, Failure> {
+    pub async fn more(&mut self) -> Result<Option<Bytes>, DownloadError> {
         loop {
-            let broken = match timeout_at(self.earned().min(Instant::now()) + SILENCE, self.response.chunk()).await {
+            let broken = match timeout_at(self.earned().min(Instant::now()) + READ_TIMEOUT, self.response.chunk()).await
+            {
                 Ok(Ok(None)) => return Ok(None),
                 Ok(Ok(Some(bytes))) => {
                     self.received += bytes.len() as u64;
                     self.resumes = 0;
                     return if self.received > self.most_bytes {
-                        Err(Failure::Long(self.most_bytes))
+                        Err(DownloadError::Long(self.most_bytes))
                     } else {
                         Ok(Some(bytes))
                     };
                 }
                 Ok(Err(error)) => error.into(),
-                Err(_) => Failure::Slow,
+                Err(_) => DownloadError::Slow,
             };
             self.response = self.resume().await.ok_or(broken)?;
         }
@@ -209,7 +216,7 @@ impl Download {
 
     /// The rest of the same file; `None` if the server stays away, is too slow, knows no ranges or has another file by now.
     async fn resume(&mut self) -> Option<Response> {
-        while self.resumes < RESUMES && Instant::now() < self.earned() + SILENCE {
+        while self.resumes < RESUMES && Instant::now() < self.earned() + READ_TIMEOUT {
             sleep(FIRST_PAUSE * 4_u32.pow(self.resumes)).await;
             self.resumes += 1;
             match self.way.open(Method::GET, self.received, self.version.as_ref()).await {
@@ -222,31 +229,32 @@ impl Download {
     }
 }
 
-impl Way {
+impl DownloadTarget {
     /// Requests this version of the file from byte `from` on. Redirects are followed here, so that each is checked as the
     /// first URL is.
-    async fn open(&self, method: Method, from: u64, version: Option<&HeaderValue>) -> Result<Response, Failure> {
+    async fn open(&self, method: Method, from: u64, version: Option<&HeaderValue>) -> Result<Response, DownloadError> {
         let mut url = self.url.clone();
         for _ in 0..=REDIRECTS {
-            let response =
-                timeout(SILENCE, self.send(method.clone(), &url, from, version)).await.map_err(|_| Failure::Slow)??;
+            let response = timeout(READ_TIMEOUT, self.send(method.clone(), &url, from, version))
+                .await
+                .map_err(|_| DownloadError::Slow)??;
             let header = |name| response.headers().get(name).and_then(|value| value.to_str().ok());
             let resumed = header(CONTENT_RANGE).is_some_and(|range| range.starts_with(&format!("bytes {from}-")));
             match (response.status(), header(LOCATION)) {
                 (StatusCode::OK, _) if from == 0 => return Ok(response),
                 (StatusCode::PARTIAL_CONTENT, _) if resumed => return Ok(response),
                 (status, Some(location)) if status.is_redirection() => {
-                    url = url.join(location).ok().filter(crate::is_usable).ok_or(Failure::Address)?;
+                    url = url.join(location).ok().filter(crate::is_usable).ok_or(DownloadError::Address)?;
                 }
                 (StatusCode::UNAUTHORIZED, _) if self.is_first_server(&url) => {
-                    return Err(Failure::Unauthorized {
+                    return Err(DownloadError::Unauthorized {
                         challenge: header(WWW_AUTHENTICATE).unwrap_or_default().to_owned(),
                     });
                 }
-                (status, _) => return Err(Failure::Status(status)),
+                (status, _) => return Err(DownloadError::Status(status)),
             }
         }
-        Err(Failure::Redirects)
+        Err(DownloadError::Redirects)
     }
 
     fn is_first_server(&self, url: &Url) -> bool {
@@ -259,7 +267,7 @@ impl Way {
         url: &Url,
         from: u64,
         version: Option<&HeaderValue>,
-    ) -> Result<Response, Failure> {
+    ) -> Result<Response, DownloadError> {
         let client = self.routes.client(url).await?;
         let mut request = client.request(method, url.clone());
         if let Some(accept) = self.options.accept {
@@ -274,8 +282,8 @@ impl Way {
                 request = request.header(IF_RANGE, version.clone());
             }
         }
-        let response = transport::execute(&client, request.build()?).await.map_err(Failure::from);
-        if matches!(&response, Err(Failure::Network(error)) if error.kind() == io::ErrorKind::InvalidData) {
+        let response = transport::execute(&client, request.build()?).await.map_err(DownloadError::from);
+        if matches!(&response, Err(DownloadError::Network(error)) if error.kind() == io::ErrorKind::InvalidData) {
             self.routes.reload_authorities();
         }
         response

@@ -28,7 +28,7 @@ pub const DEADLINE: Duration = Duration::from_secs(5);
 const JSON: &str = "application/json";
 
 /// An answer has no more bytes than this.
-pub const MOST_BYTES: usize = 256 << 10;
+pub const MAX_BYTES: usize = 256 << 10;
 
 /// An HTTP client for one service.
 #[derive(Debug, Clone)]
@@ -83,7 +83,7 @@ pub enum Failure {
         patience: Duration,
     },
     /// The response exceeds the size limit.
-    #[error("{0} answers with more than {MOST_BYTES} bytes")]
+    #[error("{0} answers with more than {MAX_BYTES} bytes")]
     Long(String),
     /// The response's status is not 200.
     #[error("{host} answers with status {status}")]
@@ -161,7 +161,7 @@ impl Service {
             let mut response = transport::execute(client, request).await.map_err(unreachable)?;
             let mut body = Vec::new();
             while let Some(bytes) = response.chunk().await.map_err(unreachable)? {
-                if body.len() + bytes.len() > MOST_BYTES {
+                if body.len() + bytes.len() > MAX_BYTES {
                     return Err(Failure::Long(host.clone()));
                 }
                 body.extend_from_slice(&bytes);

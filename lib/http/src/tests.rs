@@ -49,9 +49,9 @@ async fn nobody_is_sent_elsewhere() {
 
 #[tokio::test]
 async fn what_is_too_long_is_not_read_to_its_end() {
-    let long = response("200 OK", "", &" ".repeat(MOST_BYTES + 1));
+    let long = response("200 OK", "", &" ".repeat(MAX_BYTES + 1));
     assert!(matches!(answer_of(long, false).await, Err(Failure::Long(_))));
-    let endless = [b"HTTP/1.1 200 OK\r\n\r\n".to_vec(), vec![b' '; MOST_BYTES + 1]].concat();
+    let endless = [b"HTTP/1.1 200 OK\r\n\r\n".to_vec(), vec![b' '; MAX_BYTES + 1]].concat();
     assert!(matches!(answer_of(endless, true).await, Err(Failure::Long(_))));
 }
 

@@ -10,7 +10,7 @@ use aws_sdk_autoscaling::{
 use crate::aws::AwsError;
 
 /// The beginnings of the lifecycle states in which an instance is leaving its group, or is in its warm pool.
-const NOT_STAYING: [&str; 3] = ["Terminat", "Detach", "Warmed"];
+const LEAVING_STATE_PREFIXES: [&str; 3] = ["Terminat", "Detach", "Warmed"];
 
 /// An Auto Scaling group.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ impl Group {
 
 /// The ids of the instances that aren't leaving the group.
 pub fn staying(group: &AutoScalingGroup) -> impl Iterator<Item = &str> {
-    let stays = |instance: &&Instance| !NOT_STAYING.iter().any(|going| state(instance).starts_with(going));
+    let stays = |instance: &&Instance| !LEAVING_STATE_PREFIXES.iter().any(|going| state(instance).starts_with(going));
     group.instances().iter().filter(stays).filter_map(Instance::instance_id)
 }
 

@@ -15,7 +15,7 @@ use super::group::{self, Group};
 use crate::aws::{self, AwsError};
 
 /// The pause before another call, while a launch is under way or EC2 is throttling.
-const PAUSE: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The most passes over the zones.
 const MAX_ROUNDS: usize = 4;
 /// The length of an idempotency token; AWS allows 64 characters.
@@ -78,7 +78,7 @@ pub async fn launch(
     let mut shortfall = Shortfall { group: group.name.clone(), refusals: BTreeMap::new() };
     for round in 0..MAX_ROUNDS {
         if shortfall.is_throttled() {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         let zones = std::mem::take(&mut open);
         for (position, zone) in zones.iter().enumerate() {
@@ -136,7 +136,7 @@ async fn call(
     let send =
         || async { launch.clone().send().await.map_err(|error| AwsError::new("autoscaling:LaunchInstances", &error)) };
     // A previous leader's launch with the same token may be under way; its result is awaited and used.
-    let polling = ConstantBuilder::default().with_delay(PAUSE).with_max_times(usize::MAX);
+    let polling = ConstantBuilder::default().with_delay(RETRY_DELAY).with_max_times(usize::MAX);
     send.retry(polling).when(|error: &AwsError| error.code() == "IdempotentCallInProgress").await
 }
 

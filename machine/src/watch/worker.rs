@@ -33,7 +33,7 @@ pub struct Worker {
 
 /// A failure to notify the worker.
 #[derive(Debug, thiserror::Error)]
-pub enum NotTold {
+pub enum NotifyError {
     /// The worker's configuration names no state directory.
     #[error("worker.toml doesn't set `state_dir`; run `millgrid-machine prepare` again")]
     NoStateDir,
@@ -49,14 +49,14 @@ pub enum NotTold {
 
 impl Worker {
     /// The worker configured on this machine. `drain`: how long its tasks may go on when its group ends the machine.
-    pub fn open(host: &Host, drain: Duration) -> Result<Self, NotTold> {
+    pub fn open(host: &Host, drain: Duration) -> Result<Self, NotifyError> {
         let config = files::read(host, Role::Worker.config_file()).and_then(|text| text.parse::<Table>().ok());
         let state_dir = config.as_ref().and_then(|config| config.get("state_dir")?.as_str());
-        Ok(Self { state_dir: host.at(state_dir.ok_or(NotTold::NoStateDir)?), drain, told: None })
+        Ok(Self { state_dir: host.at(state_dir.ok_or(NotifyError::NoStateDir)?), drain, told: None })
     }
 
     /// Writes the notice if the end is new or earlier; returns whether the worker has finished.
-    pub fn is_gone(&mut self, end: End) -> Result<bool, NotTold> {
+    pub fn is_gone(&mut self, end: End) -> Result<bool, NotifyError> {
         let now = DateTime::from(SystemTime::now()).secs();
         let at = match end {
             End::Unknown => return Ok(false),
@@ -71,13 +71,13 @@ impl Worker {
         Ok(self.state_dir.join(EMPTY).exists() || LOCKS.iter().all(|lock| is_free(&self.state_dir.join(lock))))
     }
 
-    fn tell(&self, at: i64) -> Result<(), NotTold> {
+    fn tell(&self, at: i64) -> Result<(), NotifyError> {
         let path = self.state_dir.join(NOTICE);
         let time = DateTime::from_secs(at).fmt(Format::DateTime).unwrap_or_default();
         let text = format!("{{\"action\": \"terminate\", \"time\": \"{time}\"}}\n");
         let written =
             write(&self.state_dir.join(NEW), &text).and_then(|()| fs::rename(self.state_dir.join(NEW), &path));
-        written.map_err(|error| NotTold::NotWritten { path, error })?;
+        written.map_err(|error| NotifyError::NotWritten { path, error })?;
         tracing::warn!("this machine terminates at {time}; its worker starts no more tasks");
         Ok(())
     }

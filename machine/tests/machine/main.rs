@@ -15,7 +15,7 @@ use std::{
 use e2e::{bare, until};
 use fake::Aws;
 
-const SOON: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const WORKER: &str = r#"
 role = "worker"
 scratch = { mount = "/var/lib/millgrid-worker" }
@@ -246,6 +246,6 @@ fn each_warning_of_ec2_shortens_the_workers_notice() {
         ("spot/instance-action", &action, 120..121),
     ] {
         machine.aws.state().metadata.insert(format!("meta-data/{path}"), text.to_owned());
-        until(path, SOON, || notice_seconds().is_some_and(|seconds| expected.contains(&seconds)));
+        until(path, TIMEOUT, || notice_seconds().is_some_and(|seconds| expected.contains(&seconds)));
     }
 }

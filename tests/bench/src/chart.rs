@@ -9,8 +9,8 @@ const WIDTH: f64 = 720.0;
 const ROW: f64 = 22.0;
 /// The left edge of the bars, and the length of the longest.
 const LEFT: f64 = 120.0;
-const LONGEST: f64 = 530.0;
-const OURS: &str = "#1f6feb";
+const MAX_BAR_WIDTH: f64 = 530.0;
+const MILLGRID_COLOUR: &str = "#1f6feb";
 const THEIRS: &str = "#9aa4af";
 
 /// One system's result.
@@ -29,8 +29,8 @@ pub fn draw(figures: &[Figure]) -> String {
         y += 1.5 * ROW;
         body += &format!("<text x='8' y='{:.0}' font-weight='bold'>{title}</text>\n", y - 8.0);
         for (position, Row { system, value, spread }) in rows.into_iter().enumerate() {
-            let [length, low, high] = [value, spread.low, spread.high].map(|value| value / highest * LONGEST);
-            let (colour, value) = (if position == 0 { OURS } else { THEIRS }, number(value));
+            let [length, low, high] = [value, spread.low, spread.high].map(|value| value / highest * MAX_BAR_WIDTH);
+            let (colour, value) = (if position == 0 { MILLGRID_COLOUR } else { THEIRS }, number(value));
             body += &format!(
                 "<g transform='translate({LEFT} {y})'><text x='-8' y='13' text-anchor='end'>{system}</text>\
                  <rect width='{length:.1}' height='17' fill='{colour}'/><path d='M{low:.1} 8.5H{high:.1}' stroke='#000'/>\

@@ -66,7 +66,7 @@ pub const MEASUREMENTS: [Measurement; 15] = [
 ];
 
 /// A generous timeout against hangs; the figures have the real bounds.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A size divided by `BENCH_SHRINK`, for trying a change of a measurement quickly. The figures then mean nothing.
 fn shrunk(size: u64) -> u64 {

@@ -36,7 +36,7 @@ const WORKER: &str = "worker-1";
 const PORTS: [u16; 4] = [23_070, 23_170, 23_270, 23_370];
 
 /// The network that a cluster's processes run on.
-pub enum Hosting {
+pub enum NetworkMode {
     /// Processes run on the loopback interface, each coordinator with an address of its own.
     Loopback,
     /// Processes run on hosts `c1`, `c2`, `c3`, `worker-1` and `client`, and others that have nothing but `millgrid`.
@@ -46,7 +46,7 @@ pub enum Hosting {
 /// Three coordinators, workers, and the way to call `millgrid`. Whatever becomes of the test, its
 /// processes end with it.
 pub struct Cluster {
-    place: Hosting,
+    place: NetworkMode,
     addresses: BTreeMap<String, Ipv4Addr>,
     moved: BTreeSet<String>,
     environments: BTreeMap<String, Vec<(String, String)>>,
@@ -58,12 +58,12 @@ pub struct Cluster {
 impl Cluster {
     /// Creates certificates and configuration files; nothing runs yet.
     #[track_caller]
-    pub fn prepare(place: Hosting) -> Self {
+    pub fn prepare(place: NetworkMode) -> Self {
         let folder = tempfile::Builder::new().prefix("cluster-").tempdir().unwrap();
         let addresses = COORDINATORS.iter().map(|name| {
             let address = match &place {
-                Hosting::Loopback => next_loopback(),
-                Hosting::Network(network) => network.address(name),
+                NetworkMode::Loopback => next_loopback(),
+                NetworkMode::Network(network) => network.address(name),
             };
             ((*name).to_owned(), address)
         });
@@ -272,8 +272,8 @@ impl Cluster {
     #[track_caller]
     pub fn network(&self) -> &Network {
         match &self.place {
-            Hosting::Network(network) => network,
-            Hosting::Loopback => panic!("it is not on a network of its own"),
+            NetworkMode::Network(network) => network,
+            NetworkMode::Loopback => panic!("it is not on a network of its own"),
         }
     }
 
@@ -381,12 +381,12 @@ impl CommandLine for Cluster {
     }
 }
 
-impl Hosting {
+impl NetworkMode {
     /// Runs `act` in the network namespace of `host`, if there is one.
     fn on<T: Send>(&self, host: &str, act: impl FnOnce() -> T + Send) -> T {
         match self {
-            Hosting::Loopback => act(),
-            Hosting::Network(network) => network.on(host, act),
+            NetworkMode::Loopback => act(),
+            NetworkMode::Network(network) => network.on(host, act),
         }
     }
 }

@@ -20,7 +20,7 @@ pub const COORDINATORS: [&str; 3] = ["c1", "c2", "c3"];
 pub(crate) const ELECTED: Duration = Duration::from_secs(15);
 
 /// The timeout for connected replicas to apply the same entries.
-const AGREE: Duration = Duration::from_secs(15);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A grid as its user sees it: the command line, and the folder that it works in.
 pub trait CommandLine {
@@ -175,7 +175,10 @@ pub trait CommandLine {
                 }
             }
             let last = output.stdout + &output.stderr;
-            assert!(start.elapsed() < AGREE, "not within {AGREE:?}: three replicas with one digest\n{last}");
+            assert!(
+                start.elapsed() < CONVERGENCE_TIMEOUT,
+                "not within {CONVERGENCE_TIMEOUT:?}: three replicas with one digest\n{last}"
+            );
             thread::sleep(Duration::from_millis(100));
         }
     }

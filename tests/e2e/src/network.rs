@@ -35,10 +35,10 @@ const PROBE_PORT: u16 = 9;
 const NOBODY: &str = "02:00:00:00:de:ad";
 
 /// A probe that has not arrived within this time counts as lost.
-const ARRIVAL: Duration = Duration::from_millis(100);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The timeout for a network without cuts to deliver all probes.
-const WHOLE: Duration = Duration::from_secs(5);
+const ALL_PROBES_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Hosts on one switch that see each other and nothing else.
 pub struct Network {
@@ -125,7 +125,7 @@ impl Network {
         }
         self.send_probes(&pairs);
         let start = Instant::now();
-        while start.elapsed() < ARRIVAL {
+        while start.elapsed() < PROBE_TIMEOUT {
             thread::sleep(Duration::from_millis(5));
         }
         let arrived = self.arrived();
@@ -161,7 +161,7 @@ impl Network {
             thread::sleep(Duration::from_millis(2));
             let arrived = self.arrived();
             missing.retain(|(from, to)| !arrived.contains(&(from.address, to.address)));
-            if start.elapsed() > WHOLE {
+            if start.elapsed() > ALL_PROBES_TIMEOUT {
                 let names: Vec<_> = missing.iter().map(|(from, to)| format!("{} to {}", from.name, to.name)).collect();
                 panic!("nothing arrives from {}", names.join(", "));
             }
@@ -176,7 +176,7 @@ impl Network {
         for (from, to) in pairs {
             // The kernel refuses for a moment while a link comes up or its neighbours are still asked for.
             while let Err(error) = from.probe.send_to(b"probe", (to.address, PROBE_PORT)) {
-                assert!(start.elapsed() < WHOLE, "{} can't send to {}: {error}", from.name, to.name);
+                assert!(start.elapsed() < ALL_PROBES_TIMEOUT, "{} can't send to {}: {error}", from.name, to.name);
                 thread::sleep(Duration::from_millis(2));
             }
         }
@@ -282,7 +282,7 @@ mod tests {
         let Some(network) = Network::of(&["a", "b", "c"]) else { return };
         let reaches = |from: &str, to: &str| {
             network.send_probes(&[(network.host(from), network.host(to))]);
-            thread::sleep(ARRIVAL);
+            thread::sleep(PROBE_TIMEOUT);
             !network.arrived().is_empty()
         };
         network.cut(&["a"], &["b"]);

@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::wait;
 
 /// The timeout after which a command is killed.
-const LIMIT: Duration = Duration::from_secs(180);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// A command that ended.
 #[derive(Debug, Clone)]
@@ -139,7 +139,7 @@ impl Running {
         let (child, command) = (&mut self.child, &self.command);
         let (start, waiting) = (self.start, Instant::now());
         let mut status: Option<ExitStatus> = None;
-        while status.is_none() && waiting.elapsed() < LIMIT {
+        while status.is_none() && waiting.elapsed() < COMMAND_TIMEOUT {
             status = child.try_wait().unwrap();
             if status.is_none() {
                 thread::sleep(Duration::from_millis(2));
@@ -153,7 +153,9 @@ impl Running {
         let text =
             |thread: Option<JoinHandle<String>>| thread.map_or_else(String::new, |thread| thread.join().unwrap());
         let (stdout, stderr) = (text(self.stdout.take()), text(self.stderr.take()));
-        let Some(status) = status else { panic!("it runs longer than {LIMIT:?}: {command}\n{stdout}\n{stderr}") };
+        let Some(status) = status else {
+            panic!("it runs longer than {COMMAND_TIMEOUT:?}: {command}\n{stdout}\n{stderr}")
+        };
         let code = status.code().or(status.signal().map(|signal| 128 + signal)).unwrap();
         Finished { code, stdout, stderr, elapsed, command: self.command.clone() }
     }

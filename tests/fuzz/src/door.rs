@@ -47,7 +47,7 @@ fn read(data: &[u8]) -> Option<()> {
 fn header(data: &[u8]) -> Option<()> {
     let (fixed, rest) = data.split_first_chunk()?;
     let header = proxy::Header::read(fixed).ok()?;
-    assert!(header.rest_bytes <= proxy::MOST_BYTES);
+    assert!(header.rest_bytes <= proxy::MAX_BYTES);
     header.caller(rest.get(..header.rest_bytes)?).ok().map(drop)
 }
 

@@ -5,8 +5,8 @@ use proto::{
     v1::{CancelJobRequest, IndexRange},
 };
 
-/// Arrays of so many tasks are compared task by task.
-const FEW: u64 = 2_000;
+/// Arrays up to this size are compared task by task.
+const MAX_COMPARED_TASKS: u64 = 2_000;
 
 /// Decodes ranges from a request: the first `job_id` of them are the array, the others the selection.
 pub(crate) fn run(data: &[u8]) {
@@ -14,7 +14,9 @@ pub(crate) fn run(data: &[u8]) {
     let (array, selection) = all.split_at((job_id as usize).min(all.len()));
     let Ok(count) = ranges::validate(array) else { return };
     let chosen = ranges::select(array, selection);
-    if count > FEW || selection.iter().map(IndexRange::count).fold(0, u64::saturating_add) > FEW {
+    if count > MAX_COMPARED_TASKS
+        || selection.iter().map(IndexRange::count).fold(0, u64::saturating_add) > MAX_COMPARED_TASKS
+    {
         return;
     }
     let mut seen = std::collections::BTreeSet::new();

@@ -9,7 +9,7 @@ use rustix::time::{ClockId, clock_gettime};
 /// The inputs of each target. A count, unlike a time, gives the same verdict on every machine.
 const INPUTS: u64 = 20_000;
 /// No input may take more CPU time.
-const SLOW: Duration = Duration::from_secs(1);
+const MAX_CPU_TIME: Duration = Duration::from_secs(1);
 
 fn try_for_a_moment(name: &str) {
     let target = fuzz::TARGETS.iter().find(|target| target.name == name).unwrap();
@@ -24,7 +24,7 @@ fn try_for_a_moment(name: &str) {
         let started = cpu_time();
         (target.run)(&bytes);
         let took = cpu_time() - started;
-        assert!(took < SLOW, "{name}: {took:?} for {bytes:?}");
+        assert!(took < MAX_CPU_TIME, "{name}: {took:?} for {bytes:?}");
     }
 }
 

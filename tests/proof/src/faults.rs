@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Longer than a session lasts without renewals.
-const BEYOND_SESSION: Duration = Duration::from_secs(40);
+const LONGER_THAN_SESSION: Duration = Duration::from_secs(40);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
@@ -86,7 +86,7 @@ pub fn run(site: &Site, mut random: Random, period: &Period) -> anyhow::Result<B
         let leader = COORDINATORS.into_iter().find(|name| prefers_leader && status["leader"] == *name);
         let targets = Targets { coordinator: leader.unwrap_or(any), worker: random.pick(&WORKERS) };
         let outlasts_session = faults.iter().any(|fault| GROUPS[1].contains(fault)) && random.below(8) == 0;
-        let span = if outlasts_session { BEYOND_SESSION } else { random.time(300, 8_000) };
+        let span = if outlasts_session { LONGER_THAN_SESSION } else { random.time(300, 8_000) };
         eprintln!("{:>6} s  {faults:?} for {span:.1?}, {targets:?}", period.elapsed().as_secs());
         for fault in &faults {
             inject(site, *fault, targets, &mut random)?;

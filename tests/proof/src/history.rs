@@ -30,7 +30,7 @@ use crate::{
 /// Each client knows one coordinator, so that followers and deposed leaders have to answer too.
 const CLIENTS: u32 = 6;
 /// The time that the clients spend on one job. It may be cancelled in the last fifth.
-const TURN: Duration = Duration::from_secs(5);
+const TIME_PER_JOB: Duration = Duration::from_secs(5);
 const CALL_TIMEOUT: Duration = Duration::from_millis(1_500);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 const LABEL: &str = "turn";
@@ -78,7 +78,7 @@ pub async fn record(site: &Site<'_>, seed: u64, period: &Arc<Period>) -> anyhow:
 impl Client {
     async fn run(mut self) {
         while self.period.lasts() {
-            let elapsed = self.period.elapsed().div_duration_f64(TURN);
+            let elapsed = self.period.elapsed().div_duration_f64(TIME_PER_JOB);
             let (turn, may_cancel) = (elapsed as u64, elapsed.fract() > 0.8);
             let id = self.with_turn(turn, |turn| turn.id);
             let call_time = micros(&self.period);

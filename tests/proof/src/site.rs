@@ -11,7 +11,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use e2e::{COORDINATORS, Cluster, CommandLine, Finished, Grid, Hosting, Network, S3Relay, Uplink};
+use e2e::{COORDINATORS, Cluster, CommandLine, Finished, Grid, Network, NetworkMode, S3Relay, Uplink};
 
 pub const WORKERS: [&str; 3] = ["worker-1", "worker-2", "worker-3"];
 /// The clients' host. It always reaches all coordinators, so a deposed leader is still asked.
@@ -38,7 +38,7 @@ impl<'s3> Site<'s3> {
         let network = Network::of(&hosts).context("network namespaces need root, and `ip` of iproute2")?;
         let relay = S3Relay::start(s3);
         let uplinks = hosts.iter().map(|host| Uplink::to(&network, host, "", &relay.url())).collect();
-        let mut cluster = Cluster::prepare(Hosting::Network(network));
+        let mut cluster = Cluster::prepare(NetworkMode::Network(network));
         for host in hosts {
             for variable in ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_REGION"] {
                 cluster.set(host, variable, s3.variable(variable));

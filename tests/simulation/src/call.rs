@@ -37,7 +37,7 @@ pub(crate) struct Call {
 
 /// A message from the caller to the leader.
 #[derive(Debug, Clone)]
-pub(crate) enum Up {
+pub(crate) enum ToLeader {
     Open { caller: Caller, request: call_request::Request },
     Worker(WorkerMessage),
     Hangup,
@@ -45,7 +45,7 @@ pub(crate) enum Up {
 
 /// A message from the leader to the caller.
 #[derive(Debug, Clone)]
-pub(crate) enum Down {
+pub(crate) enum ToCaller {
     Response(call_response::Response),
     Finish(Result<(), Refusal>),
 }

@@ -12,11 +12,11 @@ use proto::v1::{
 
 use crate::{
     random::Random,
-    workload::{Next, Saturation},
+    workload::{NextStep, Saturation},
 };
 
 /// Longest time that a client goes on with one operation, microseconds.
-pub(crate) const PATIENCE_US: u64 = 20_000_000;
+pub(crate) const OPERATION_TIMEOUT_US: u64 = 20_000_000;
 /// The time that a client waits for an answer before it tries another coordinator.
 pub(crate) const ANSWER_US: u64 = 4_000_000;
 
@@ -44,7 +44,7 @@ pub(crate) struct Operation {
 
 /// The answers that clients have had about a job, with their times.
 #[derive(Debug, Default)]
-pub(crate) struct Facts {
+pub(crate) struct JobObservations {
     /// The time when an answer said that the job had ended.
     pub(crate) over_us: Option<u64>,
     /// The time when an answer said that the whole job was cancelled.
@@ -57,7 +57,7 @@ pub(crate) struct Facts {
 }
 
 /// Jobs whose submits were acknowledged.
-pub(crate) type Known = BTreeMap<u64, Facts>;
+pub(crate) type Known = BTreeMap<u64, JobObservations>;
 
 impl Client {
     pub(crate) fn new(number: usize) -> Self {
@@ -158,13 +158,13 @@ impl Client {
         now_us: u64,
     ) -> bool {
         match saturation.next(number, self.operations, known, random, now_us) {
-            Next::Ask(request) => {
+            NextStep::Ask(request) => {
                 self.operations += 1;
                 self.set_about(*request, number == 0, now_us);
                 true
             }
-            Next::Wait => true,
-            Next::Rest => false,
+            NextStep::Wait => true,
+            NextStep::Rest => false,
         }
     }
 

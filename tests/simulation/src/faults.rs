@@ -135,7 +135,7 @@ impl World {
             }
             14 => {
                 self.count("leadership moved");
-                self.members[member].tell_replica(replication::Input::TransferLeader { to: None });
+                self.members[member].send_to_replica(replication::Input::TransferLeader { to: None });
                 self.drive_member(member);
             }
             _ => {

@@ -33,7 +33,7 @@ pub(crate) fn are_in(seed: u64, plant: Option<Plant>) -> bool {
 }
 
 /// The context in which a client has made up a request.
-pub(crate) struct Occasion<'a> {
+pub(crate) struct RequestContext<'a> {
     pub(crate) client: &'a str,
     /// The number of the client's operation.
     pub(crate) number: u64,
@@ -43,7 +43,7 @@ pub(crate) struct Occasion<'a> {
 }
 
 /// Changes a request of the mixed workload, or replaces it.
-pub(crate) fn add(request: &mut Request, occasion: &Occasion, random: &mut Random) {
+pub(crate) fn add(request: &mut Request, occasion: &RequestContext, random: &mut Random) {
     let request_id = format!("feature-{}-{}", occasion.client, occasion.number);
     match request {
         Request::SubmitJob(submit) => submit.spec.iter_mut().for_each(|spec| vary_job(spec, occasion, random)),
@@ -62,7 +62,7 @@ pub(crate) fn add(request: &mut Request, occasion: &Occasion, random: &mut Rando
     }
 }
 
-fn vary_job(spec: &mut JobSpec, occasion: &Occasion, random: &mut Random) {
+fn vary_job(spec: &mut JobSpec, occasion: &RequestContext, random: &mut Random) {
     if random.chance(300) {
         (spec.queue, spec.at_most_once) = (GUARDED.to_owned(), false);
     }
@@ -108,7 +108,7 @@ pub(crate) fn preemptible(tier: i32) -> QueueSettings {
     QueueSettings { tier: Some(tier), preemptible: Some(true), min_run, max_grace, ..QueueSettings::default() }
 }
 
-fn schedule_request(request_id: String, occasion: &Occasion, random: &mut Random) -> Request {
+fn schedule_request(request_id: String, occasion: &RequestContext, random: &mut Random) -> Request {
     let [steady, changed, manual] = SCHEDULES.map(str::to_owned);
     let overlap = [Overlap::Skip, Overlap::Queue, Overlap::Replace, Overlap::Allow][random.below(4) as usize];
     let set = |name: &str, overlap: Overlap, seconds| {

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use coordinator_core::{Core, Effect, Input, Settings};
 use proto::internal::{Configuration, PeerMessage, SnapshotMetadata, StatePiece, state_piece::Piece};
 use replication::{
-    Compaction, Election, LogSettings, MemoryLog, MemorySnapshots, MemoryVolume, Outputs, Proposal, Refused, Replica,
-    Trailing, Write, recover,
+    Compaction, Election, LogSettings, MemoryLog, MemorySnapshots, MemoryVolume, Outputs, PeerMessageError, Proposal,
+    Replica, Trailing, Write, recover,
 };
 use scheduler::State;
 
@@ -91,7 +91,7 @@ enum LogWork {
 
 /// An effect that a process asks the world to carry out.
 #[derive(Debug)]
-pub(crate) enum Wish {
+pub(crate) enum ProcessEffect {
     Send(PeerMessage),
     SendSnapshot {
         message: PeerMessage,
@@ -139,7 +139,7 @@ impl Member {
         sends_ends: bool,
         random: &mut Random,
         now_us: u64,
-    ) -> Result<(), replication::Failure> {
+    ) -> Result<(), replication::ReplicaError> {
         let (Some(mut log), Some(snapshots)) = (self.log.take(), self.snapshots.take()) else { return Ok(()) };
         self.boot += 1;
         log.set_sync_lies(plant == Some(Plant::NoFsyncAtStart));
@@ -205,13 +205,13 @@ impl Member {
     }
 
     /// Steps the replica. Refused inputs are ignored, except that a refusal which shows data loss is returned.
-    pub(crate) fn tell_replica(&mut self, input: replication::Input) -> Option<Refused> {
+    pub(crate) fn send_to_replica(&mut self, input: replication::Input) -> Option<PeerMessageError> {
         let process = self.process.as_mut()?;
-        process.replica.step(input).err().filter(Refused::is_loss)
+        process.replica.step(input).err().filter(PeerMessageError::is_loss)
     }
 
     /// Runs the process until it has no more output, and returns its effects.
-    pub(crate) fn drive(&mut self, plant: Option<Plant>, now_us: u64) -> Vec<Wish> {
+    pub(crate) fn drive(&mut self, plant: Option<Plant>, now_us: u64) -> Vec<ProcessEffect> {
         let (now_ms, wall_ms) = (self.now_ms(now_us), self.wall_ms(now_us));
         let Some(process) = &mut self.process else { return Vec::new() };
         (process.now_ms, process.wall_ms) = (now_ms, wall_ms);
@@ -236,7 +236,7 @@ impl Member {
         }
         if process.syncing.is_empty() && !process.waiting.is_empty() {
             process.write_waiting(plant);
-            wishes.push(Wish::Sync);
+            wishes.push(ProcessEffect::Sync);
         }
         wishes
     }
@@ -303,18 +303,18 @@ impl Process {
         self.core.step(input, self.now_ms, self.wall_ms);
     }
 
-    fn take_outputs(&mut self, outputs: Outputs, wishes: &mut Vec<Wish>) {
+    fn take_outputs(&mut self, outputs: Outputs, wishes: &mut Vec<ProcessEffect>) {
         if let Some(role) = outputs.role {
             self.leader = role.leader;
-            wishes.push(Wish::Role { term: role.term, leading: role.leading, leader: role.leader });
+            wishes.push(ProcessEffect::Role { term: role.term, leading: role.leading, leader: role.leader });
             self.tell_core(Input::Role { term: role.term, leading: role.leading });
             self.tell_core(Input::Led(role.leader.is_some() && !role.leading));
         }
-        wishes.extend(outputs.messages.into_iter().map(Wish::Send));
+        wishes.extend(outputs.messages.into_iter().map(ProcessEffect::Send));
         for message in outputs.send_snapshot {
             let content = message.snapshot.as_ref().and_then(|metadata| self.snapshots.load(metadata).ok());
             match content {
-                Some(content) => wishes.push(Wish::SendSnapshot { message, content }),
+                Some(content) => wishes.push(ProcessEffect::SendSnapshot { message, content }),
                 None => {
                     let failed = replication::Input::SnapshotReport { to: message.to, delivered: false };
                     let _ = self.replica.step(failed);
@@ -335,7 +335,7 @@ impl Process {
         }
         for entry in outputs.committed {
             let (index, term, data) = (entry.index, entry.term, entry.data);
-            wishes.push(Wish::Committed { index, term, data: data.clone() });
+            wishes.push(ProcessEffect::Committed { index, term, data: data.clone() });
             self.tell_core(Input::Committed { index, term, data });
         }
         for read in outputs.reads {
@@ -353,10 +353,10 @@ impl Process {
     }
 
     /// The core learns who the members are before the state gets as far.
-    fn members_changed(&mut self, index: u64, members: Configuration, wishes: &mut Vec<Wish>) {
+    fn members_changed(&mut self, index: u64, members: Configuration, wishes: &mut Vec<ProcessEffect>) {
         let (voters, leaving) = (members.voters.clone(), members.voters_outgoing.clone());
         self.tell_core(Input::Members { voters, leaving });
-        wishes.push(Wish::Members(Box::new(members.clone())));
+        wishes.push(ProcessEffect::Members(Box::new(members.clone())));
         self.configurations.insert(index, members);
     }
 
@@ -367,11 +367,11 @@ impl Process {
         let _ = self.replica.step(replication::Input::Installed { metadata });
     }
 
-    fn take_core_output(&mut self, output: Effect, plant: Option<Plant>, wishes: &mut Vec<Wish>) {
+    fn take_core_output(&mut self, output: Effect, plant: Option<Plant>, wishes: &mut Vec<ProcessEffect>) {
         match output {
             Effect::Propose { sequence, data } => {
                 let data = crate::faults::tamper(plant, &data, self.core.state()).unwrap_or(data);
-                wishes.push(Wish::Proposed(data.clone()));
+                wishes.push(ProcessEffect::Proposed(data.clone()));
                 let _ = self.replica.step(replication::Input::Propose(Proposal { id: sequence, data }));
             }
             Effect::Read { context } if self.answers_unasked(plant) => {
@@ -386,7 +386,7 @@ impl Process {
             }
             // Audit lines are not simulated.
             Effect::Audit(_) => {}
-            _ => wishes.push(Wish::Core(output, self.core.applied_index())),
+            _ => wishes.push(ProcessEffect::Core(output, self.core.applied_index())),
         }
     }
 

@@ -60,7 +60,7 @@ pub(crate) struct Oracle {
     retried: BTreeSet<u64>,
     /// Jobs whose removal the log has accepted.
     pub(crate) removed: BTreeSet<u64>,
-    owed: outbox::Owed,
+    owed: outbox::ExpectedEnds,
     /// The fairness check of the saturated queues, where there are any.
     fairness: Option<Fairness>,
     /// The exit code that each started process really had; absent while it runs.
@@ -97,7 +97,7 @@ impl Oracle {
             ends: Ends::new(),
             retried: BTreeSet::new(),
             removed: BTreeSet::new(),
-            owed: outbox::Owed::default(),
+            owed: outbox::ExpectedEnds::default(),
             fairness: workload.saturation().filter(|saturation| !saturation.quick).map(Fairness::new),
             truths: BTreeMap::new(),
             staged: BTreeSet::new(),

@@ -62,7 +62,7 @@ pub(crate) struct Load {
 }
 
 /// A client's next step.
-pub(crate) enum Next {
+pub(crate) enum NextStep {
     Ask(Box<Request>),
     /// Look again in a while.
     Wait,
@@ -113,15 +113,15 @@ impl Saturation {
 
     /// A client's `number`th operation, from 0. The first client creates the queues and jobs, and later cancels the
     /// jobs.
-    pub(crate) fn next(&self, client: usize, number: u64, known: &Known, random: &mut Random, now_us: u64) -> Next {
+    pub(crate) fn next(&self, client: usize, number: u64, known: &Known, random: &mut Random, now_us: u64) -> NextStep {
         let request_id = format!("saturating-{client}-{number}");
-        let ask = |request| Next::Ask(Box::new(request));
+        let ask = |request| NextStep::Ask(Box::new(request));
         let made = self.loads.len() as u64;
         if client > 0 {
             let jobs: Vec<u64> = known.keys().copied().collect();
             return match jobs.get(random.below(jobs.len().max(1) as u64) as usize) {
-                _ if now_us >= SATURATED_US => Next::Rest,
-                None => Next::Wait,
+                _ if now_us >= SATURATED_US => NextStep::Rest,
+                None => NextStep::Wait,
                 Some(job_id) => ask(Request::GetJob(GetJobRequest { job_id: *job_id, last: false })),
             };
         }
@@ -135,8 +135,8 @@ impl Saturation {
             return ask(Request::SubmitJobs(SubmitJobsRequest { request_id, specs, edges: Vec::new() }));
         }
         match known.keys().nth((number - made - 1) as usize) {
-            None => Next::Rest,
-            Some(_) if now_us < SATURATED_US => Next::Wait,
+            None => NextStep::Rest,
+            Some(_) if now_us < SATURATED_US => NextStep::Wait,
             Some(job_id) => {
                 ask(Request::CancelJob(CancelJobRequest { request_id, job_id: *job_id, ..CancelJobRequest::default() }))
             }

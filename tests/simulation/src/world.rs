@@ -19,10 +19,10 @@ use proto::v1::AttemptKey;
 use scheduler::State;
 use worker_core::{Key, keeper::Table};
 
-pub(crate) use self::{disks::Renewal, history::Segmental, script::Stopped};
-use self::{script::Ambush, watch::Watch};
+pub(crate) use self::{disks::Renewal, history::SegmentEvent, script::Stopped};
+use self::{script::LeaderKills, watch::Watch};
 use crate::{
-    call::{Calls, Down, Origin, Up},
+    call::{Calls, Origin, ToCaller, ToLeader},
     client::{Client, Known},
     features,
     figures::Figures,
@@ -69,8 +69,8 @@ pub(crate) enum Event {
     Digested { member: usize, boot: u64, index: u64, digest: [u8; 32], took_ms: u64 },
     Answer { member: usize, boot: u64, input: Box<Input> },
     Report { to: usize, report: Box<MemberReport> },
-    Up { call: CallId, up: Up },
-    Down { call: CallId, down: Down },
+    Up { call: CallId, up: ToLeader },
+    Down { call: CallId, down: ToCaller },
     WorkerTick { worker: usize, incarnation: u64 },
     Tell { worker: usize, incarnation: u64, input: Box<worker_core::Input> },
     ProcessEnds { worker: usize, machine: u64, key: Key, signalled: bool },
@@ -90,7 +90,7 @@ pub(crate) enum Event {
     Calm,
     CheckLeader,
     Watch,
-    Segmental(Segmental),
+    Segmental(SegmentEvent),
     Renewal(Renewal),
 }
 
@@ -120,7 +120,7 @@ pub struct World {
     /// Whether this seed has multi-node jobs, preemption and schedules.
     has_features: bool,
     /// Set while a scenario kills the leaders that fire slots.
-    pub(crate) ambush: Option<Ambush>,
+    pub(crate) ambush: Option<LeaderKills>,
     /// Whether a scenario judges idle room itself, more strictly than L4 does.
     pub(crate) is_audited: bool,
     ghosts: u64,
@@ -376,7 +376,7 @@ impl World {
                 if !self.runs(member, boot) => {}
             Event::MemberTick { member, boot } => {
                 self.after(TICK_US, Event::MemberTick { member, boot });
-                self.members[member].tell_replica(replication::Input::Tick);
+                self.members[member].send_to_replica(replication::Input::Tick);
                 self.send_ends(member);
                 self.members[member].tell_core(Input::Tick, self.now_us);
                 self.drive_member(member);
@@ -402,7 +402,7 @@ impl World {
                 self.drive_member(to);
             }
             Event::Peer { to, message } => {
-                let lost = self.members[to].tell_replica(replication::Input::Message(message));
+                let lost = self.members[to].send_to_replica(replication::Input::Message(message));
                 if let Some(lost) = lost {
                     self.oracle.violated("durability", format!("member {}: {lost}", to + 1));
                 }
@@ -419,7 +419,7 @@ impl World {
                 self.after(1_000, Event::SnapshotReport { member: from, boot, to, delivered });
             }
             Event::SnapshotReport { member, to, delivered, .. } => {
-                self.members[member].tell_replica(replication::Input::SnapshotReport { to, delivered });
+                self.members[member].send_to_replica(replication::Input::SnapshotReport { to, delivered });
                 self.drive_member(member);
             }
             Event::Up { call, up } => self.arrives_above(call, up),

@@ -14,7 +14,7 @@ use proto::v1::Capacity;
 pub use crate::{
     image::{EcrRule, Mirror, Settings as ImageSettings},
     isolation::{
-        sandbox::{Mode as SandboxMode, Wanted as SandboxSettings},
+        sandbox::{Mode as SandboxMode, SandboxSettings},
         task_user::closed_above,
         users::TaskUsers,
     },

@@ -27,7 +27,7 @@ use tokio::{
     task::AbortHandle,
     time::{MissedTickBehavior, sleep},
 };
-use worker_core::{Core, Effect, Exit, Failure, Input, Key, Settings};
+use worker_core::{AttemptError, Core, Effect, Exit, Input, Key, Settings};
 use worker_keeper::{
     boottime_ms,
     protocol::{self, Welcome, from_agent},
@@ -49,21 +49,21 @@ use crate::{
     logs::{cloudwatch::TaskLogs, spools::Spools},
     machine::{self, disks::Disks, spot},
     node::Programs,
-    session::{blobs::Blobs, connection::Coordinators, session_record::Grounds, stream::Stream},
+    session::{blobs::Blobs, connection::Coordinators, session_record::SessionRecord, stream::Stream},
     stage::{
         self, Stage,
         logs::{LeftLog, Leftover, LogUploads},
-        progress::Works,
+        progress::StagingTracker,
     },
     state_dir,
 };
 
 /// The interval between checks of free memory.
-const MACHINE_PERIOD: Duration = Duration::from_secs(3);
+const MACHINE_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// The interval between checks of free disk space. It is also checked whenever an attempt fails.
-const DISKS_PERIOD: Duration = Duration::from_secs(1);
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which the reason for having no session is logged again.
-const SAY_AGAIN: Duration = Duration::from_secs(60);
+const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 /// The time to wait for the keeper to shut down.
 const KEEPER_END: Duration = Duration::from_secs(5);
 /// Events taken at once.
@@ -75,7 +75,7 @@ pub enum Event {
     /// An input that goes to the core unchanged.
     Input(Input),
     /// An attempt's preparation is done.
-    Prepared(Key, Result<Ready, Failure>),
+    Prepared(Key, Result<Ready, AttemptError>),
     /// The keeper was found, or started.
     Keeper(Keeper, Welcome),
     /// The logs of these attempts are on S3.
@@ -129,10 +129,10 @@ struct Agent {
     execs: Execs,
     sweeper: Sweeper,
     staging: Handle,
-    works: Works,
+    works: StagingTracker,
     stage: Stage,
     blobs: Blobs,
-    grounds: Grounds,
+    grounds: SessionRecord,
     /// The log uploads of the current session, once its S3 prefix is known.
     uploads: Option<LogUploads>,
     /// Logs that an agent before this one has promised and not stored; taken when the uploads begin.
@@ -195,7 +195,7 @@ pub async fn run(
         leftovers,
         stage: Stage::new(settings).context("can't prepare staging")?,
         blobs: Blobs::new(Arc::clone(&grid)),
-        grounds: Grounds::read(&config.state_dir),
+        grounds: SessionRecord::read(&config.state_dir),
         uploads: None,
         task_logs: TaskLogs::start(&config, &staging),
         disks: Disks::new(&[&config.state_dir, &config.scratch]),
@@ -204,7 +204,7 @@ pub async fn run(
         done: None,
         leaving: false,
         staging,
-        works: Works::new(config.outage_timeout),
+        works: StagingTracker::new(config.outage_timeout),
         lingering: HashMap::new(),
         publishing: HashMap::new(),
         copying: HashMap::new(),
@@ -245,13 +245,13 @@ pub async fn run(
         let events = agent.events.clone();
         homes::watch(&agent.config.state_dir, move |user| drop(events.send(Event::LargeHome(user))))?;
     }
-    agent.look_at_disks();
+    agent.check_disk_space();
     agent.step(agent.stage.noted_large_inputs());
     agent.staging.spawn(agent.stage.clone().sync_cache());
     agent.find_keeper();
-    let mut disks = tokio::time::interval(DISKS_PERIOD);
+    let mut disks = tokio::time::interval(DISK_CHECK_INTERVAL);
     disks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut machine = tokio::time::interval(MACHINE_PERIOD);
+    let mut machine = tokio::time::interval(MACHINE_CHECK_INTERVAL);
     machine.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut batch = Vec::with_capacity(EVENTS);
     loop {
@@ -262,10 +262,10 @@ pub async fn run(
                 batch.drain(..).for_each(|event| agent.event(event));
             }
             Some(step) = build_steps.recv() => agent.start_build(step),
-            ready = keeper_ready(agent.keeper.as_ref()) => agent.hear_keeper(ready),
+            ready = keeper_ready(agent.keeper.as_ref()) => agent.handle_keeper_message(ready),
             () = sleep_until_ms(timer) => agent.step(Input::Tick),
             _ = disks.tick() => {
-                agent.look_at_disks();
+                agent.check_disk_space();
                 agent.sweep_homes();
                 agent.stop_abandoned_builds();
                 agent.replace_old_keeper();
@@ -289,7 +289,7 @@ pub async fn run(
             }
         }
         agent.settle();
-        agent.say_when_done();
+        agent.report_when_done();
         if agent.leaving {
             return agent.leave().await;
         }
@@ -333,7 +333,7 @@ impl Agent {
             }
             Event::Prepared(key, result) => {
                 if result.is_err() {
-                    self.look_at_disks();
+                    self.check_disk_space();
                 }
                 let node = result.as_ref().ok().and_then(|ready| ready.place.as_deref()).map(nodes::ready);
                 let input = match (self.keep_ready(key, result), node) {
@@ -349,7 +349,7 @@ impl Agent {
                 self.keeper = Some(keeper);
                 self.welcome(welcome);
                 // Messages right behind the welcome are buffered already, so the socket won't signal them.
-                self.hear_keeper(Ok(()));
+                self.handle_keeper_message(Ok(()));
             }
             Event::LogsSafe(keys) => keys.into_iter().for_each(|key| self.logs_safe(key)),
             Event::TaskCalls(key, answer) => {
@@ -467,7 +467,7 @@ impl Agent {
             Effect::SessionOpened { stream, session, cluster_id, grid_prefix, limits_folders, worker } => {
                 tracing::info!(session, cluster_id, worker, "session opened");
                 self.waits = None;
-                self.stand_on(Grounds { session, cluster_id, grid_prefix, limits_folders });
+                self.stand_on(SessionRecord { session, cluster_id, grid_prefix, limits_folders });
                 self.session_stream = Some(stream);
                 self.want_inputs();
             }
@@ -478,7 +478,7 @@ impl Agent {
     }
 
     /// Checks the disks, so that a failure on a full disk isn't blamed on the task.
-    fn look_at_disks(&mut self) {
+    fn check_disk_space(&mut self) {
         let mut which = self.disks.look();
         if which.is_empty() && matches!(self.old_keeper, contact::OldKeeper::Paused(_)) {
             proto::legacy::OLD_KEEPER.clone_into(&mut which);
@@ -487,7 +487,7 @@ impl Agent {
     }
 
     fn wait_for_name(&mut self, reason: String) {
-        let said = |(before, at): &(String, Instant)| *before == reason && at.elapsed() < SAY_AGAIN;
+        let said = |(before, at): &(String, Instant)| *before == reason && at.elapsed() < LOG_REPEAT_INTERVAL;
         if !self.waits.as_ref().is_some_and(said) {
             tracing::warn!("no session yet, retrying: {reason}");
             self.waits = Some((reason, Instant::now()));
@@ -506,7 +506,7 @@ impl Agent {
         if let Some(uploads) = &self.uploads {
             uploads.hurry();
         }
-        self.hurry_saves();
+        self.save_checkpoints_now();
         if self.done.is_none() {
             spot::remove_done(&self.config.state_dir);
             self.done = Some(false);
@@ -515,7 +515,7 @@ impl Agent {
     }
 
     /// After a notice, says once that neither tasks nor outputs nor logs are left here.
-    fn say_when_done(&mut self) {
+    fn report_when_done(&mut self) {
         // Without its keeper the agent doesn't know what runs.
         if self.done != Some(false) || self.keeper.is_none() {
             return;
@@ -523,7 +523,7 @@ impl Agent {
         let logs = !self.lingering.is_empty() || !self.leftovers.is_empty();
         if self.records.is_empty() && !self.core.is_publishing() && !logs {
             self.done = Some(true);
-            spot::say_done(&self.config.state_dir);
+            spot::report_done(&self.config.state_dir);
         }
     }
 

@@ -21,7 +21,7 @@ use std::{
 use bytes::Bytes;
 use proto::v1::{Cause, JobSpec, PythonEnvironment};
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
-use worker_core::{Failure, Task};
+use worker_core::{AttemptError, Task};
 use worker_keeper::protocol::{Room, Sandbox};
 
 pub use self::{build::Step, store::Environment};
@@ -135,7 +135,7 @@ impl Environments {
 
     /// Finds or builds the environment, and changes `launch` to run in it. If the build fails, uv's output becomes the
     /// attempt's standard error.
-    pub async fn provide(&self, request: Request<'_>, launch: &mut Launch) -> Result<Arc<Environment>, Failure> {
+    pub async fn provide(&self, request: Request<'_>, launch: &mut Launch) -> Result<Arc<Environment>, AttemptError> {
         progress::doing("waits for the build of its Python environment");
         let (key, settings) = (request.task.key, definition::of_settings(&request, launch));
         let last = self.last_result(definition::of_request(&request, settings));
@@ -233,12 +233,12 @@ fn enter(environment: &Environment, launch: &mut Launch) {
     launch.add(variables);
 }
 
-fn failed(request: &Request<'_>, summary: &str, output: &[u8]) -> Failure {
+fn failed(request: &Request<'_>, summary: &str, output: &[u8]) -> AttemptError {
     if let Err(error) = files::write(&request.places.directory.join(STDERR), output, 0o600) {
         tracing::warn!(attempt = %request.task.key, "can't keep the output of a failed build: {error}");
     }
     let detail = format!("can't build the Python environment: {summary}");
-    Failure { cause: Cause::StageIn, detail, retryable: false }
+    AttemptError { cause: Cause::StageIn, detail, retryable: false }
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {

@@ -25,13 +25,13 @@ use rustix::{
 /// Longest file that is read whole: notices, notes, records.
 const MAX_BYTES: u64 = 16 << 20;
 
-const QUIETLY: OFlags = OFlags::CLOEXEC.union(OFlags::NONBLOCK).union(OFlags::NOCTTY);
+const SAFE_OPEN_FLAGS: OFlags = OFlags::CLOEXEC.union(OFlags::NONBLOCK).union(OFlags::NOCTTY);
 const STRAIGHT: ResolveFlags = ResolveFlags::NO_SYMLINKS.union(ResolveFlags::NO_MAGICLINKS);
 const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC);
 
 /// Opens a file for reading.
 pub fn open(path: &Path) -> io::Result<File> {
-    regular(openat2(CWD, path, OFlags::RDONLY | QUIETLY, Mode::empty(), STRAIGHT)?.into())
+    regular(openat2(CWD, path, OFlags::RDONLY | SAFE_OPEN_FLAGS, Mode::empty(), STRAIGHT)?.into())
 }
 
 /// A small file, whole.
@@ -59,13 +59,13 @@ pub fn read_named(path: &Path) -> io::Result<Vec<u8>> {
 
 /// Makes a file, or empties the one that is there.
 pub fn create(path: &Path, mode: u32) -> io::Result<File> {
-    let flags = OFlags::RDWR | OFlags::CREATE | OFlags::TRUNC | QUIETLY;
+    let flags = OFlags::RDWR | OFlags::CREATE | OFlags::TRUNC | SAFE_OPEN_FLAGS;
     regular(openat2(CWD, path, flags, Mode::from_raw_mode(mode), STRAIGHT)?.into())
 }
 
 /// Opens a file to write at its end; makes it if need be.
 pub fn append(path: &Path) -> io::Result<File> {
-    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::APPEND | QUIETLY;
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::APPEND | SAFE_OPEN_FLAGS;
     regular(openat2(CWD, path, flags, Mode::from_raw_mode(0o600), STRAIGHT)?.into())
 }
 

@@ -40,14 +40,14 @@ use crate::{
     machine::gpu_driver::{self, GpuDriver},
 };
 pub use ecr::EcrRule;
-use failure::Failure;
-use known::Known;
+use failure::ImageError;
+use known::ResolutionCache;
 pub use mirror::Mirror;
 use registry::Registries;
 pub use store::Entry;
 use store::Store;
 pub use unpacker::serve as unpack;
-pub use wanted::Wanted;
+pub use wanted::ImageRequest;
 
 /// Layers that are unpacked at one time; each may need 128 MiB for zstd's window.
 const UNPACKING: usize = 2;
@@ -76,7 +76,7 @@ pub struct Images {
     gpu_driver: Option<GpuDriver>,
     registries: Registries,
     store: Arc<Store>,
-    resolved: Known,
+    resolved: ResolutionCache,
     flights: Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>,
     unpacking: Arc<Semaphore>,
 }
@@ -111,7 +111,7 @@ impl Images {
             plain: plain.cloned(),
             registries: Registries::new(&config.images, config.s3_region.clone()),
             store: Store::open(config.state_dir.join("images"), config.images.store_mib)?,
-            resolved: Known::default(),
+            resolved: ResolutionCache::default(),
             flights: Mutex::default(),
             unpacking: Arc::new(Semaphore::new(UNPACKING)),
         })
@@ -135,7 +135,9 @@ impl Images {
     }
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Failure> + Send + 'static) -> Result<T, Failure> {
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, ImageError> + Send + 'static,
+) -> Result<T, ImageError> {
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 

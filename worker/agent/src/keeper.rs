@@ -24,8 +24,8 @@ use crate::files;
 
 /// The delay between attempts to connect to a starting keeper.
 const RETRY: Duration = Duration::from_millis(10);
-/// A keeper that ended without an answer is started again after so long. Its predecessor may hold the lock a while.
-const START_AGAIN: Duration = Duration::from_secs(5);
+/// The delay before restarting a keeper that ended without an answer. Its predecessor may still hold the lock.
+const RESTART_DELAY: Duration = Duration::from_secs(5);
 /// The time to wait for a keeper to shut down.
 const END: Duration = Duration::from_secs(5);
 /// The timeout for the keeper's welcome.
@@ -67,7 +67,7 @@ impl Keeper {
                 Err(error) => {
                     // A keeper that is only slow must not be overtaken by one without a scope.
                     let has_ended = process.as_ref().is_none_or(JoinHandle::is_finished);
-                    if has_ended && started.is_none_or(|at| at.elapsed() > START_AGAIN) {
+                    if has_ended && started.is_none_or(|at| at.elapsed() > RESTART_DELAY) {
                         tracing::info!("starting a keeper, because none answers ({error})");
                         let is_first_try = started.replace(tokio::time::Instant::now()).is_none();
                         match start(state_dir, is_first_try) {

@@ -47,7 +47,7 @@ const MPICH_HOSTS: &str = "hosts.mpich";
 const IDLE: &str = "idle";
 const ENTERED: &str = "entered";
 /// The most entries of a checkpoint directory that are examined for [`warn_of_checkpoint`].
-const EXAMINED: usize = 1_000;
+const MAX_EXAMINED_ENTRIES: usize = 1_000;
 
 /// A node that is about to start.
 pub struct Node<'a> {
@@ -121,7 +121,7 @@ pub fn warn_of_checkpoint(directory: &Path, path: &str, user: u32) -> io::Result
     let has_written = {
         let _rights = Rights::of(user)?;
         let entries = WalkDir::new(directory.join(WORK).join(path)).follow_root_links(false).into_iter();
-        let mut found = entries.take(EXAMINED).flatten().flat_map(|entry| entry.metadata());
+        let mut found = entries.take(MAX_EXAMINED_ENTRIES).flatten().flat_map(|entry| entry.metadata());
         found.any(|file| file.is_file() && !start.finds_staged(&file))
     };
     if !has_written {

@@ -157,7 +157,7 @@ mod tests {
 
     use super::*;
 
-    const LONG: Duration = Duration::from_secs(600);
+    const LONG_TIMEOUT: Duration = Duration::from_secs(600);
 
     /// Runs a request that fails with `error` the first `failures` times. Returns the result and the number of tries.
     async fn run(failures: u32, error: &'static str) -> (Result<(), &'static str>, u32) {
@@ -169,8 +169,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_an_outage_is_retried() {
-        assert_eq!(Limit::new(LONG).apply(run(2, "away")).await, (Ok(()), 3));
-        assert_eq!(Limit::new(LONG).apply(run(2, "denied")).await, (Err("denied"), 1));
+        assert_eq!(Limit::new(LONG_TIMEOUT).apply(run(2, "away")).await, (Ok(()), 3));
+        assert_eq!(Limit::new(LONG_TIMEOUT).apply(run(2, "denied")).await, (Err("denied"), 1));
     }
 
     #[tokio::test]
@@ -184,7 +184,7 @@ mod tests {
 
     #[tokio::test]
     async fn giving_up_ends_a_try_that_hangs() {
-        let (limit, tries) = (Limit::new(LONG), AtomicU32::new(0));
+        let (limit, tries) = (Limit::new(LONG_TIMEOUT), AtomicU32::new(0));
         let request = || async {
             if tries.fetch_add(1, Relaxed) > 0 {
                 limit.give_up();

@@ -12,7 +12,7 @@ use crate::{
     core_loop,
     session::{
         certificate,
-        joining::{self, Grounds},
+        joining::{self, JoinCredentials},
     },
     stage,
 };
@@ -72,7 +72,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn run(config: Config, grounds: Option<Grounds>) -> ExitCode {
+fn run(config: Config, grounds: Option<JoinCredentials>) -> ExitCode {
     let filter = EnvFilter::try_from_env("MILLGRID_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
     log::start(filter, config.log);
     tracing::info!(config = %config.redacted(), "starts");

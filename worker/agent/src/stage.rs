@@ -62,7 +62,7 @@ use self::progress::tried;
 use crate::files;
 pub use failure::StageFailure;
 use object::ObjectUrl;
-pub use output::Earlier;
+pub use output::EarlierUploads;
 pub use reuse::InputVersion;
 
 /// Bytes of a part of an object, in either direction.
@@ -83,7 +83,7 @@ const SDK_ATTEMPTS: u32 = 2;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A response body that is silent for this long has broken off.
-const SILENCE: Duration = Duration::from_secs(10);
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The S3 endpoint and the local folders of staging.
 #[derive(Debug, Clone)]

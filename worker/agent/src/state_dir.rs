@@ -22,7 +22,7 @@ const MACHINE: &str = "machine.json";
 const LOCK: &str = "agent.lock";
 /// The time to wait for a previous agent to release the lock.
 const PREDECESSOR: Duration = Duration::from_secs(5);
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The identity of the machine that used the directory last.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,7 +46,7 @@ pub fn lock(state_dir: &Path) -> io::Result<File> {
     loop {
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => return Ok(file),
-            Err(rustix::io::Errno::WOULDBLOCK) if since.elapsed() < PREDECESSOR => std::thread::sleep(LOOK),
+            Err(rustix::io::Errno::WOULDBLOCK) if since.elapsed() < PREDECESSOR => std::thread::sleep(POLL_INTERVAL),
             Err(rustix::io::Errno::WOULDBLOCK) => {
                 let problem = "another agent is using it; each worker needs a state directory of its own";
                 return Err(io::Error::new(io::ErrorKind::ResourceBusy, problem));

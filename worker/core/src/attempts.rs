@@ -8,7 +8,7 @@ mod limits;
 mod nodes;
 mod stops;
 
-pub(crate) use ahead::{Dying, Room, Successors};
+pub(crate) use ahead::{DyingProcess, ResourceHold, Successors};
 pub use checkpoints::Checkpointing;
 pub(crate) use ends::clip;
 
@@ -23,8 +23,8 @@ use bounds::Bound;
 use limits::Limit;
 
 use crate::{
-    Adopted, Core, Effect, Exit, Failure, Key, Task,
-    timing::{AHEAD_PATIENCE_MS, STARTED_AFTER_MS},
+    Adopted, AttemptError, Core, Effect, Exit, Key, Task,
+    timing::{AHEAD_TIMEOUT_MS, STARTED_AFTER_MS},
 };
 
 /// The stage of an attempt. After an agent crash, an attempt with a process is recovered from the keeper's list; an
@@ -158,7 +158,7 @@ impl Attempts {
         match process.after {
             None => self.young.push_back((now_ms + STARTED_AFTER_MS, process.key)),
             // The original grant is lost, so the attempt is treated as granted ahead.
-            Some(_) => self.ahead.push_back((now_ms + AHEAD_PATIENCE_MS, process.key)),
+            Some(_) => self.ahead.push_back((now_ms + AHEAD_TIMEOUT_MS, process.key)),
         }
     }
 
@@ -265,7 +265,7 @@ impl Core {
         };
         self.attempts.all.insert(key, attempt);
         if grant.ahead {
-            self.attempts.ahead.push_back((self.now_ms + AHEAD_PATIENCE_MS, key));
+            self.attempts.ahead.push_back((self.now_ms + AHEAD_TIMEOUT_MS, key));
         } else {
             self.attempts.waiting.push_back(key);
         }
@@ -325,7 +325,7 @@ impl Core {
         }
     }
 
-    pub(crate) fn prepared(&mut self, key: Key, result: Result<(), Failure>) {
+    pub(crate) fn prepared(&mut self, key: Key, result: Result<(), AttemptError>) {
         // The keeper may have dropped the predecessor from its chain already, and would then start this attempt at once.
         if self.follows_leaver(&key) {
             return self.give_back(key);

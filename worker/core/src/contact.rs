@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     Adopted, Core, Effect, KeptSession, Key,
-    attempts::{Dying, Room},
+    attempts::{DyingProcess, ResourceHold},
     session::Session,
 };
 
@@ -58,7 +58,7 @@ impl Core {
         for process in processes {
             self.meet_process(process, inherited.is_some());
         }
-        self.bury_missing(&present);
+        self.end_missing_processes(&present);
         if let Some(reclaim) = &mut self.reclaim {
             reclaim.order_again();
         }
@@ -81,8 +81,8 @@ impl Core {
         if inherited {
             self.attempts.adopt(&process, self.now_ms);
         } else if !known {
-            let room = process.after.map_or(Room::Held, Room::Awaited);
-            self.dying.insert(key, Dying { room, resources: process.resources });
+            let room = process.after.map_or(ResourceHold::Held, ResourceHold::Awaited);
+            self.dying.insert(key, DyingProcess { room, resources: process.resources });
         }
         match process.exit {
             Some(exit) => self.exited(key, exit),
@@ -103,13 +103,13 @@ impl Core {
     }
 
     /// A keeper takes its processes with it: those it doesn't list are dead, or were never started.
-    fn bury_missing(&mut self, present: &BTreeMap<Key, ()>) {
+    fn end_missing_processes(&mut self, present: &BTreeMap<Key, ()>) {
         for key in self.attempts.with_process().filter(|key| !present.contains_key(key)).collect::<Vec<_>>() {
             self.process_lost(key);
         }
         let dead: Vec<Key> = self.dying.keys().filter(|key| !present.contains_key(key)).copied().collect();
         for key in dead {
-            if let Some(Dying { room, resources }) = self.dying.remove(&key) {
+            if let Some(DyingProcess { room, resources }) = self.dying.remove(&key) {
                 self.leave_room(key, room, &resources);
                 self.effects.push(Effect::Discard { key, logs: false });
             }

@@ -80,7 +80,7 @@ pub enum Input {
         /// The attempt.
         key: Key,
         /// `Err`: the attempt ends with this failure.
-        result: Result<(), Failure>,
+        result: Result<(), AttemptError>,
     },
     /// `Effect::Prepare` has succeeded for a node of a multi-node job; this takes the place of `Prepared`.
     NodeReady {
@@ -94,7 +94,7 @@ pub enum Input {
         /// The attempt.
         key: Key,
         /// The attempt ends with this failure.
-        failure: Failure,
+        failure: AttemptError,
         /// The length, bundle and proof of the log; its other fields are ignored.
         logs: Exit,
     },
@@ -103,14 +103,14 @@ pub enum Input {
         /// The attempt.
         key: Key,
         /// The uploads, or why there are none.
-        result: Result<Manifest, Failure>,
+        result: Result<Manifest, AttemptError>,
     },
     /// `Effect::SaveCheckpoint` is done.
     CheckpointSaved {
         /// The attempt.
         key: Key,
         /// `Err`: the previous checkpoint remains valid.
-        result: Result<(), Failure>,
+        result: Result<(), AttemptError>,
     },
     /// `Effect::ProveLogs` is done.
     LogsProven {
@@ -265,7 +265,7 @@ pub enum End {
 
 /// The reason why an attempt could not be prepared, or its outputs not be uploaded.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failure {
+pub struct AttemptError {
     /// The cause that is reported.
     pub cause: proto::v1::Cause,
     /// One line for people that names the thing, e.g. the key that was missing.

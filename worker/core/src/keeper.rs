@@ -8,7 +8,7 @@
 mod ahead;
 mod handover;
 
-pub use handover::Course;
+pub use handover::OrderProgress;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -27,7 +27,7 @@ mod upstream;
 
 use std::collections::BTreeMap;
 
-use attempts::{Attempts, Dying};
+use attempts::{Attempts, DyingProcess};
 use cached::CachedInputs;
 use disks::Disks;
 use link::{Link, LinkState};
@@ -42,7 +42,7 @@ use upstream::Upstream;
 pub use attempts::Checkpointing;
 pub use disks::{FILLED_DISK, OVER_LIMIT, disk_reserve};
 pub use effect::{Effect, Task};
-pub use input::{Adopted, End, Exit, Failure, Input, KeptSession, PublishFailure, Settings};
+pub use input::{Adopted, AttemptError, End, Exit, Input, KeptSession, PublishFailure, Settings};
 pub use key::Key;
 
 /// The agent's decisions.
@@ -66,7 +66,7 @@ pub struct Core {
     attempts: Attempts,
     slots: Slots,
     /// Processes that were ordered to be killed, and what they still occupy.
-    dying: BTreeMap<Key, Dying>,
+    dying: BTreeMap<Key, DyingProcess>,
     publications: Publications,
     /// The machine is about to be taken back.
     reclaim: Option<Reclaim>,
@@ -155,7 +155,7 @@ impl Core {
     pub fn effects(&mut self, now_ms: u64) -> Vec<Effect> {
         self.now_ms = self.now_ms.max(now_ms);
         self.fence_if_due();
-        self.tend_reclaim();
+        self.tick_reclaim();
         self.enforce_bounds();
         self.return_overdue();
         self.return_from_full_disk();
@@ -163,7 +163,7 @@ impl Core {
             if self.reclaim.is_none() && self.disks.full().is_empty() {
                 self.start_waiting();
             }
-            self.tend_link();
+            self.tick_link();
         }
         self.report_starts();
         self.publish_again();
@@ -246,7 +246,7 @@ impl Core {
         }
     }
 
-    fn tend_link(&mut self) {
+    fn tick_link(&mut self) {
         if self.link.overdue(self.now_ms) {
             self.reconnect(true, 0);
         }

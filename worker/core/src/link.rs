@@ -1,6 +1,6 @@
 //! The stream to a coordinator: when to open one, and when to give one up.
 
-use crate::timing::{RECONNECT_LEAST_MS, RECONNECT_MOST_MS, UNANSWERED_MS};
+use crate::timing::{MAX_RECONNECT_MS, MIN_RECONNECT_MS, UNANSWERED_MS};
 
 /// The state of the newest stream. A crash of the agent leaves nothing of it: the next one starts at `Idle`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,9 +76,9 @@ impl Link {
         self.stage = LinkState::Idle { at_ms: now_ms + delay_ms.max(least_ms) };
     }
 
-    /// Exponential backoff from [`RECONNECT_LEAST_MS`], plus up to 50 % of jitter.
+    /// Exponential backoff from [`MIN_RECONNECT_MS`], plus up to 50 % of jitter.
     pub(crate) fn delay_ms(&self, doublings: u32) -> u64 {
-        let base = (RECONNECT_LEAST_MS << doublings.min(20)).min(RECONNECT_MOST_MS);
+        let base = (MIN_RECONNECT_MS << doublings.min(20)).min(MAX_RECONNECT_MS);
         let mixed = self.jitter.wrapping_add(self.newest).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33;
         base + mixed % (base / 2 + 1)
     }
@@ -123,7 +123,7 @@ mod tests {
         }
         assert_eq!(delays[0], 0);
         for (doublings, delay_ms) in delays[1..].iter().enumerate() {
-            let base = (RECONNECT_LEAST_MS << doublings).min(RECONNECT_MOST_MS);
+            let base = (MIN_RECONNECT_MS << doublings).min(MAX_RECONNECT_MS);
             assert!((base..=base + base / 2).contains(delay_ms), "{delays:?}");
         }
     }

@@ -6,7 +6,7 @@ use proto::v1::{Manifest, PublicationFailed, Publish, Published, ReportItem, rep
 
 use crate::{
     Core, Effect, Key, PublishFailure,
-    timing::{PUBLISH_AGAIN_LEAST_MS, PUBLISH_AGAIN_MOST_MS},
+    timing::{MAX_PUBLISH_RETRY_MS, MIN_PUBLISH_RETRY_MS},
 };
 
 /// A publication is entered by an instruction; left when the report of its end is acknowledged, or with the session.
@@ -86,7 +86,7 @@ impl Core {
                 Item::PublicationFailed(PublicationFailed { detail: crate::attempts::clip(detail), retryable })
             }
             Err(PublishFailure::Passing { .. }) => {
-                let delay_ms = (PUBLISH_AGAIN_LEAST_MS << publication.tries.min(20)).min(PUBLISH_AGAIN_MOST_MS);
+                let delay_ms = (MIN_PUBLISH_RETRY_MS << publication.tries.min(20)).min(MAX_PUBLISH_RETRY_MS);
                 publication.tries += 1;
                 publication.stage = PublicationState::Waiting;
                 self.publications.again.insert((self.now_ms + delay_ms, key));

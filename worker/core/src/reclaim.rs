@@ -70,7 +70,7 @@ impl Core {
     }
 
     /// Does what the notice asks for by now.
-    pub(crate) fn tend_reclaim(&mut self) {
+    pub(crate) fn tick_reclaim(&mut self) {
         let (open, now_ms) = (self.link.open(), self.now_ms);
         let Some(reclaim) = &mut self.reclaim else { return };
         let before = reclaim.stage;
@@ -82,7 +82,7 @@ impl Core {
         }
         let (after, untold) = (reclaim.stage, open.is_some() && reclaim.told != open);
         if untold {
-            self.tell_of_reclaim();
+            self.send_reclaim_notice();
         }
         // This precedes any end, so that no freed slot is taken again.
         for key in self.attempts.take_unstarted() {
@@ -106,7 +106,7 @@ impl Core {
     }
 
     /// Sends the Spot notice, so that the coordinator grants nothing more. It is repeated with each renewal.
-    pub(crate) fn tell_of_reclaim(&mut self) {
+    pub(crate) fn send_reclaim_notice(&mut self) {
         if let (Some(stream), Some(reclaim)) = (self.link.open(), &mut self.reclaim) {
             reclaim.told = Some(stream);
             self.send(stream, worker_message::Message::SpotNotice(SpotNotice {}));

@@ -207,7 +207,7 @@ impl Core {
         let (Some(stream), Some(session)) = (self.link.open(), &mut self.session) else { return };
         if session.unanswered.front().is_some_and(|(_, sent_ms)| sent_ms + UNANSWERED_MS <= self.now_ms) {
             self.reconnect(true, 0);
-            self.tend_link();
+            self.tick_link();
             return;
         }
         if self.now_ms < session.renew_at_ms {
@@ -225,7 +225,7 @@ impl Core {
             cached_inputs: self.cached.list(),
         };
         self.send(stream, worker_message::Message::Renew(renew));
-        self.tell_of_reclaim();
+        self.send_reclaim_notice();
     }
 
     /// Makes the next renewal due now, because it carries urgent news.

@@ -2,8 +2,8 @@
 
 /// A stream on which something has been unanswered for so long is given up (design, section 6).
 pub const UNANSWERED_MS: u64 = 7_000;
-/// A task granted ahead that found no room for so long is returned.
-pub const AHEAD_PATIENCE_MS: u64 = 500;
+/// A task that was granted ahead is returned if it can't start within this time.
+pub const AHEAD_TIMEOUT_MS: u64 = 500;
 /// While the tasks of a job end within this time, several of them are ordered behind each running one.
 pub const TINY_MS: u64 = 10;
 /// Starts older than this are reported; shorter tasks carry their start in their end.
@@ -19,15 +19,15 @@ pub const REPORT_DELAY_MS: u64 = 40;
 pub const REPORT_ITEMS: usize = 1_000;
 /// Most bytes of one report, roughly: it becomes a part of a log entry of at most 1 MiB.
 pub const REPORT_BYTES: usize = 256 << 10;
-/// First delay before another connection is tried; it doubles up to [`RECONNECT_MOST_MS`].
-pub const RECONNECT_LEAST_MS: u64 = 50;
+/// First delay before another connection is tried; it doubles up to [`MAX_RECONNECT_MS`].
+pub const MIN_RECONNECT_MS: u64 = 50;
 /// The cap of the reconnect backoff; small against the 25 s of lost contact that running tasks survive.
-pub const RECONNECT_MOST_MS: u64 = 1_000;
+pub const MAX_RECONNECT_MS: u64 = 1_000;
 /// First delay before a publication that failed for a passing reason is tried again; it doubles up to
-/// [`PUBLISH_AGAIN_MOST_MS`].
-pub const PUBLISH_AGAIN_LEAST_MS: u64 = 1_000;
+/// [`MAX_PUBLISH_RETRY_MS`].
+pub const MIN_PUBLISH_RETRY_MS: u64 = 1_000;
 /// Longest delay between two tries of one publication.
-pub const PUBLISH_AGAIN_MOST_MS: u64 = 30_000;
+pub const MAX_PUBLISH_RETRY_MS: u64 = 30_000;
 /// Specs of jobs kept for grants to come. A grant whose spec is gone costs a new connection, no more.
 pub const SPECS: usize = 16_384;
 /// Bytes of these specs, four times what a coordinator takes a worker to remember.

@@ -44,7 +44,7 @@ use proto::v1::{
     WorkerMessage, acknowledged, coordinator_message::Message, report_item::Item, worker_message,
 };
 use worker_core::{
-    Adopted, Checkpointing, Core, Effect, End, Exit, Failure, Input, KeptSession, Key, PublishFailure, Settings,
+    Adopted, AttemptError, Checkpointing, Core, Effect, End, Exit, Input, KeptSession, Key, PublishFailure, Settings,
 };
 
 #[test]
@@ -114,7 +114,7 @@ impl Player {
         let number = |name: &str| named.get(name).map_or(0, |value| value.parse().unwrap());
         let keys: Vec<Key> = words[1..].iter().filter_map(|word| key(word)).collect();
         let has = |word: &str| words.contains(&word);
-        let failure = |cause| Failure { cause, detail: "s3://b/k: missing".into(), retryable: has("retryable") };
+        let failure = |cause| AttemptError { cause, detail: "s3://b/k: missing".into(), retryable: has("retryable") };
         let stream = self.stream;
         let message = |message| Input::Received { stream, message: CoordinatorMessage { message: Some(message) } };
         let instruct = |instructions| message(Message::Instructions(instructions));

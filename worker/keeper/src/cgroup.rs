@@ -35,12 +35,12 @@ pub(crate) struct Limits {
 pub(crate) struct Cgroups {
     hierarchy: Hierarchy,
     made: AtomicU64,
-    unused: Mutex<Unused>,
+    unused: Mutex<UnusedCgroups>,
 }
 
 /// Cgroups that no task uses. Processes may still be dying in either list.
 #[derive(Debug, Default)]
-struct Unused {
+struct UnusedCgroups {
     reusable: Vec<Group>,
     spent: Vec<Group>,
 }
@@ -148,7 +148,7 @@ impl Cgroups {
         reusable.iter().rposition(Group::is_empty).map(|at| reusable.swap_remove(at))
     }
 
-    fn unused(&self) -> MutexGuard<'_, Unused> {
+    fn unused(&self) -> MutexGuard<'_, UnusedCgroups> {
         self.unused.lock().expect("a panic ends the process")
     }
 }

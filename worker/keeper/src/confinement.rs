@@ -7,7 +7,7 @@ use crate::{
     prepare::Prepared,
     sandbox::Sandbox,
     spawn::{Spawned, Stack, spawn},
-    task_tag::Mark,
+    task_tag::TaskTag,
 };
 
 /// A sandbox and a cgroup, kept in place for as long as any copy of this value lives.
@@ -24,7 +24,7 @@ impl Confinement {
         prepared: Prepared,
         inlet: Option<RawFd>,
         outlets: [RawFd; 2],
-        mark: Option<Mark>,
+        mark: Option<TaskTag>,
         control: Option<RawFd>,
         stack: &mut Stack,
     ) -> io::Result<Spawned> {
@@ -41,7 +41,7 @@ impl Confinement {
         prepared: Prepared,
         inlet: Option<RawFd>,
         outlets: [RawFd; 2],
-        mark: Option<Mark>,
+        mark: Option<TaskTag>,
         control: Option<RawFd>,
     ) -> impl FnOnce(&mut Stack) -> io::Result<Spawned> + use<> {
         let cgroups = self.slot.as_deref().map(Slot::entrances).unwrap_or_default();
@@ -49,7 +49,7 @@ impl Confinement {
     }
 
     /// See [`Sandbox::orphans`]; none without a sandbox.
-    pub fn orphans(&self, mark: Option<Mark>) -> Vec<i32> {
+    pub fn orphans(&self, mark: Option<TaskTag>) -> Vec<i32> {
         self.cell.as_ref().map(|cell| cell.orphans(mark)).unwrap_or_default()
     }
 }

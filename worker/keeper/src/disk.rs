@@ -31,9 +31,9 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// The time between two removals of unused sandboxes and cgroups.
 const TIDY_INTERVAL: Duration = Duration::from_secs(2);
 /// After a walk through folders, the next one waits this many times as long as the walk took.
-const PACE: u32 = 20;
-/// The agent has so long to delete the files of a killed task before another one is blamed for a full disk.
-const RESPITE: Duration = Duration::from_secs(10);
+const WALK_PAUSE_FACTOR: u32 = 20;
+/// The time for the agent to delete a killed task's files before another task is blamed for a full disk.
+const CLEANUP_GRACE: Duration = Duration::from_secs(10);
 /// The log of a fork server begins anew at this length.
 const SERVER_LOG_BYTES: u64 = 16 << 20;
 
@@ -56,7 +56,8 @@ pub(crate) fn run(shared: &Shared) -> ! {
         let start = Instant::now();
         if blame_due <= start {
             let blamed = blame(&tasks);
-            blame_due = Instant::now() + if blamed.is_some() { RESPITE } else { start.elapsed() * PACE };
+            blame_due =
+                Instant::now() + if blamed.is_some() { CLEANUP_GRACE } else { start.elapsed() * WALK_PAUSE_FACTOR };
             if let Some((guilty, reason)) = blamed {
                 guilty.into_iter().map(|task| (task, reason.clone())).for_each(kill);
             }
@@ -64,7 +65,7 @@ pub(crate) fn run(shared: &Shared) -> ! {
         let start = Instant::now();
         if scratch_due <= start {
             tasks.iter().filter_map(|(task, disk)| Some((*task, large_scratch(task, disk)?))).for_each(kill);
-            scratch_due = start + start.elapsed() * PACE;
+            scratch_due = start + start.elapsed() * WALK_PAUSE_FACTOR;
         }
     }
 }

@@ -29,8 +29,8 @@ use crate::{
     socket,
 };
 
-/// Loading a program may take so long.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// The timeout for loading a program.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The agent's end of a guest. None of its descriptors blocks.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ impl ExecProcess {
         let mut control = socket::connect_to(directory, socket::EXEC).map_err(|error| {
             io::Error::other(format!("the worker's keeper is gone, or of an older release: {error}"))
         })?;
-        control.set_read_timeout(Some(PATIENCE))?;
+        control.set_read_timeout(Some(LOAD_TIMEOUT))?;
         let mut frame = Vec::new();
         frames::encode(order, &mut frame).map_err(io::Error::other)?;
         control.write_all(&frame)?;

@@ -4,7 +4,7 @@ use std::{io, path::PathBuf};
 
 /// The reason why the keeper could not start, or had to end.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub enum KeeperError {
     /// Another keeper, or a task of one that died a moment ago, still holds the directory.
     #[error("another keeper holds `{}`; stop it first (its process id is in keeper.pid)", directory.display())]
     AlreadyRunning {
@@ -29,9 +29,9 @@ pub enum Failure {
     },
 }
 
-impl Failure {
+impl KeeperError {
     /// For `map_err`: names what was tried.
-    pub(crate) fn system<E: Into<io::Error>>(what: &'static str) -> impl FnOnce(E) -> Failure {
-        move |source| Failure::System { what, source: source.into() }
+    pub(crate) fn system<E: Into<io::Error>>(what: &'static str) -> impl FnOnce(E) -> KeeperError {
+        move |source| KeeperError::System { what, source: source.into() }
     }
 }

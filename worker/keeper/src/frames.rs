@@ -12,7 +12,7 @@ const HEADER: usize = 4;
 
 /// A message that is not sent, or bytes that are not a message. The connection is of no further use.
 #[derive(Debug, thiserror::Error)]
-pub enum Malformed {
+pub enum FrameError {
     /// Longer than [`MAX_LEN`].
     #[error("a frame of {0} bytes; at most {MAX_LEN} are allowed")]
     TooLong(usize),
@@ -22,10 +22,10 @@ pub enum Malformed {
 }
 
 /// Appends one framed message to `into`, which is unchanged on failure.
-pub fn encode(message: &impl Message, into: &mut Vec<u8>) -> Result<(), Malformed> {
+pub fn encode(message: &impl Message, into: &mut Vec<u8>) -> Result<(), FrameError> {
     let length = message.encoded_len();
     if length > MAX_LEN {
-        return Err(Malformed::TooLong(length));
+        return Err(FrameError::TooLong(length));
     }
     into.reserve(HEADER + length);
     into.extend_from_slice(&(length as u32).to_le_bytes());
@@ -46,11 +46,11 @@ impl Frames {
     }
 
     /// Takes the next whole message; `None` when more bytes are needed first.
-    pub fn take<M: Message + Default>(&mut self) -> Result<Option<M>, Malformed> {
+    pub fn take<M: Message + Default>(&mut self) -> Result<Option<M>, FrameError> {
         let Some(header) = self.buffer.first_chunk::<HEADER>() else { return Ok(None) };
         let length = u32::from_le_bytes(*header) as usize;
         if length > MAX_LEN {
-            return Err(Malformed::TooLong(length));
+            return Err(FrameError::TooLong(length));
         }
         if self.buffer.len() < HEADER + length {
             return Ok(None);
@@ -93,13 +93,13 @@ mod tests {
     fn a_length_over_the_bound_is_refused_before_its_bytes_arrive() {
         let mut frames = Frames::default();
         frames.buffer().extend_from_slice(&(MAX_LEN as u32 + 1).to_le_bytes());
-        assert!(matches!(frames.take::<Forget>(), Err(Malformed::TooLong(_))));
+        assert!(matches!(frames.take::<Forget>(), Err(FrameError::TooLong(_))));
     }
 
     #[test]
     fn bytes_that_are_no_message_are_refused() {
         let mut frames = Frames::default();
         frames.buffer().extend_from_slice(&[2, 0, 0, 0, 0xff, 0xff]);
-        assert!(matches!(frames.take::<Forget>(), Err(Malformed::Undecodable(_))));
+        assert!(matches!(frames.take::<Forget>(), Err(FrameError::Undecodable(_))));
     }
 }

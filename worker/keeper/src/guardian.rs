@@ -16,7 +16,7 @@ use std::{
 use crate::{cgroup::Hierarchy, process, process_tree};
 
 /// The guardian's timeout for killed processes to exit: a process may hang in the kernel.
-const PATIENCE: Duration = Duration::from_secs(2);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(1);
 
 // The keeper's process id; static, because a signal handler reads it.
@@ -90,7 +90,7 @@ fn watch(keeper: i32) -> ! {
 
 /// Kills all that the keeper has left, and waits until it is gone.
 fn end_orphans() {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + EXIT_TIMEOUT;
     while Instant::now() < until {
         let left = process_tree::children(std::process::id() as i32);
         if left.is_empty() {

@@ -22,7 +22,7 @@ use rustix::{
 use crate::{
     isolation::Isolation,
     protocol::{Feed, SavedInput},
-    upgrade::{Inherited, Passed},
+    upgrade::{Inherited, InheritedDescriptors},
 };
 
 /// The pipe of a task's standard input.
@@ -66,7 +66,7 @@ impl Input {
     }
 
     /// The input's state, for an upgrade; `None` if both ends are closed.
-    pub fn save(&self, passed: &mut Passed) -> Option<SavedInput> {
+    pub fn save(&self, passed: &mut InheritedDescriptors) -> Option<SavedInput> {
         let reader_fd = self.reader.as_ref().map(|reader| passed.add(reader));
         let writer_fd = self.writer.as_ref().map(|writer| passed.add(writer)).or(reader_fd)?;
         Some(SavedInput { writer_fd, reader_fd, offset: self.offset, rest: self.rest.clone(), last: self.last })

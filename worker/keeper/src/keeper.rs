@@ -23,7 +23,7 @@ use rustix::{
 };
 
 use crate::{
-    Failure,
+    KeeperError,
     cgroup::Cgroups,
     clock::{boottime_ms, now},
     descriptors, disk, exec,
@@ -35,17 +35,17 @@ use crate::{
     signals, socket,
     spawn::Stack,
     spawner,
-    table::{Leaving, ProcessTable},
+    table::{EndingTask, ProcessTable},
     upgrade::{self, Obstacle},
 };
 
 /// A predecessor's guardian holds the lock until the predecessor's tasks are dead.
-const PATIENCE_FOR_LOCK: Duration = Duration::from_secs(3);
-/// At its end the keeper waits so long for what it killed.
-const PATIENCE_FOR_END_MS: u64 = 2_000;
-/// An upgrade waits so long for a moment at which no task is starting or ending, and looks for one so often.
-const PATIENCE_FOR_UPGRADE_MS: u64 = 3_000;
-const UPGRADE_LOOK_MS: u64 = 10;
+const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time that an exiting keeper waits for the processes that it killed.
+const EXIT_TIMEOUT_MS: u64 = 2_000;
+/// The time that an upgrade waits for a moment at which no task is starting or ending.
+const UPGRADE_TIMEOUT_MS: u64 = 3_000;
+const UPGRADE_POLL_INTERVAL_MS: u64 = 10;
 /// Stack of a thread; none calls deep.
 const STACK_LEN: usize = 128 << 10;
 /// The most bytes read from the agent at once.
@@ -59,8 +59,8 @@ const MAX_SPAWNERS: usize = 8;
 /// Call it in a process of its own, with nothing else in it: it takes over signals and standard input, leaves
 /// the caller's session, and ends the process when one of its threads panics. It returns in a child of that process, in
 /// which the keeper was, and the process ends with that child's exit code. `directory` must exist.
-pub fn run(directory: &Path) -> Result<(), Failure> {
-    let taking_over = || Failure::system("take over from the keeper's previous program");
+pub fn run(directory: &Path) -> Result<(), KeeperError> {
+    let taking_over = || KeeperError::system("take over from the keeper's previous program");
     let handover = upgrade::handover().map_err(taking_over())?;
     let is_new = handover.is_none();
     let lock = match &handover {
@@ -70,7 +70,7 @@ pub fn run(directory: &Path) -> Result<(), Failure> {
     detach()?;
     match &handover {
         Some((saved, _)) => guardian::bind_to(saved.guardian).map_err(taking_over())?,
-        None => guardian::part().map_err(Failure::system("start the keeper beside its guardian"))?,
+        None => guardian::part().map_err(KeeperError::system("start the keeper beside its guardian"))?,
     }
     descriptors::raise_limit(handover.as_ref().and_then(|(saved, _)| saved.open_files));
     let shared = Arc::new(Shared::new(ProcessTable::new(), Cgroups::find())?);
@@ -89,7 +89,7 @@ pub fn run(directory: &Path) -> Result<(), Failure> {
     let spawners = thread::available_parallelism().map_or(2, usize::from).clamp(2, MAX_SPAWNERS);
     for _ in 0..spawners {
         let shared = shared.clone();
-        let stack = Stack::new().map_err(Failure::system("map a stack"))?;
+        let stack = Stack::new().map_err(KeeperError::system("map a stack"))?;
         start("spawner", move || spawner::run(&shared, stack))?;
     }
     let reaped = shared.clone();
@@ -97,7 +97,7 @@ pub fn run(directory: &Path) -> Result<(), Failure> {
     let written = shared.clone();
     start("streams", move || written.streams.run())?;
     let served = shared.clone();
-    let stack = Stack::new().map_err(Failure::system("map a stack"))?;
+    let stack = Stack::new().map_err(KeeperError::system("map a stack"))?;
     start("fork-servers", move || servers::run(&served, stack))?;
     let watched = shared.clone();
     start("memory", move || memory::run(&watched))?;
@@ -142,7 +142,7 @@ struct Connection {
 }
 
 impl Keeper<'_> {
-    fn serve(&mut self) -> Result<(), Failure> {
+    fn serve(&mut self) -> Result<(), KeeperError> {
         let mut end_by = None;
         loop {
             let now = now();
@@ -158,7 +158,7 @@ impl Keeper<'_> {
                     table.decide(|core| core.end_all(now));
                 }
                 if table.core.is_ending() {
-                    let end_by = *end_by.get_or_insert(now.boot_ms + PATIENCE_FOR_END_MS);
+                    let end_by = *end_by.get_or_insert(now.boot_ms + EXIT_TIMEOUT_MS);
                     if table.core.alive() == 0 || now.boot_ms >= end_by {
                         drop(table);
                         self.send();
@@ -171,8 +171,8 @@ impl Keeper<'_> {
             let upgrade_due = upgrade.and_then(|(order, asked_ms)| self.upgrade(order, asked_ms, now.boot_ms));
             let due = due.into_iter().chain(upgrade_due).min();
             self.send();
-            self.set_timer(due).map_err(Failure::system("set a timer"))?;
-            self.wait().map_err(Failure::system("wait for events"))?;
+            self.set_timer(due).map_err(KeeperError::system("set a timer"))?;
+            self.wait().map_err(KeeperError::system("wait for events"))?;
         }
     }
 
@@ -180,9 +180,9 @@ impl Keeper<'_> {
     fn upgrade(&self, order: Upgrade, asked_ms: u64, now_ms: u64) -> Option<u64> {
         let Err(obstacle) = upgrade::execute(self.shared, &order, self.lock, &self.listener, &self.guests);
         let mut table = self.shared.lock();
-        if matches!(obstacle, Obstacle::Busy) && now_ms < asked_ms + PATIENCE_FOR_UPGRADE_MS {
+        if matches!(obstacle, Obstacle::Busy) && now_ms < asked_ms + UPGRADE_TIMEOUT_MS {
             table.upgrade = Some((order, asked_ms));
-            return Some(now_ms + UPGRADE_LOOK_MS);
+            return Some(now_ms + UPGRADE_POLL_INTERVAL_MS);
         }
         let when_idle = !matches!(obstacle, Obstacle::System(_));
         table.send(from_keeper::Message::NotUpgraded(NotUpgraded { reason: obstacle.to_string(), when_idle }));
@@ -233,7 +233,7 @@ impl Keeper<'_> {
             self.shared.woken_soon();
         }
         if saying {
-            self.hear_tasks();
+            self.read_task_messages();
         }
         if has_room {
             self.shared.found_room();
@@ -249,11 +249,11 @@ impl Keeper<'_> {
     }
 
     /// Reads the messages by which forked tasks report that they have finished.
-    fn hear_tasks(&self) {
+    fn read_task_messages(&self) {
         let heard = self.shared.heard();
         let now = boottime_ms();
         let mut table = self.shared.lock();
-        let over: Vec<Leaving> = heard.into_iter().filter_map(|pid| table.hear(pid, now)).collect();
+        let over: Vec<EndingTask> = heard.into_iter().filter_map(|pid| table.hear(pid, now)).collect();
         drop(table);
         self.shared.tell(over, |orders| self.shared.wake_spawners(orders));
     }
@@ -289,7 +289,7 @@ impl Keeper<'_> {
             while let Some(FromAgent { message }) = connection.frames.take().map_err(io::Error::other)? {
                 // `None` is an unknown message from a newer agent.
                 if let Some(message) = message {
-                    table.hear_agent(message, now);
+                    table.handle_agent_message(message, now);
                 }
             }
             let orders = table.core.orders();
@@ -328,7 +328,7 @@ impl Connection {
 }
 
 /// Locks the directory; fails if another keeper holds it.
-fn lock(directory: &Path) -> Result<File, Failure> {
+fn lock(directory: &Path) -> Result<File, KeeperError> {
     let file_failure = || file(directory, "keeper.lock");
     let lock = File::options()
         .create(true)
@@ -338,7 +338,7 @@ fn lock(directory: &Path) -> Result<File, Failure> {
         .mode(0o600)
         .open(directory.join("keeper.lock"))
         .map_err(file_failure())?;
-    let until = std::time::Instant::now() + PATIENCE_FOR_LOCK;
+    let until = std::time::Instant::now() + LOCK_TIMEOUT;
     loop {
         match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => return Ok(lock),
@@ -346,7 +346,7 @@ fn lock(directory: &Path) -> Result<File, Failure> {
                 thread::sleep(Duration::from_millis(10));
             }
             Err(rustix::io::Errno::WOULDBLOCK) => {
-                return Err(Failure::AlreadyRunning { directory: directory.to_owned() });
+                return Err(KeeperError::AlreadyRunning { directory: directory.to_owned() });
             }
             Err(error) => return Err(file_failure()(error.into())),
         }
@@ -354,7 +354,7 @@ fn lock(directory: &Path) -> Result<File, Failure> {
 }
 
 /// Leaves the agent's session, and gives away nothing that the agent had open: tasks would inherit it.
-fn detach() -> Result<(), Failure> {
+fn detach() -> Result<(), KeeperError> {
     let old = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         old(panic);
@@ -363,32 +363,32 @@ fn detach() -> Result<(), Failure> {
     }));
     // The call fails only when this process leads a group already, which is as good.
     let _ = rustix::process::setsid();
-    descriptors::empty_stdin().map_err(Failure::system("replace the standard input"))?;
+    descriptors::empty_stdin().map_err(KeeperError::system("replace the standard input"))?;
     descriptors::keep_from_programs();
     Ok(())
 }
 
-fn timer() -> Result<OwnedFd, Failure> {
+fn timer() -> Result<OwnedFd, KeeperError> {
     timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)
-        .map_err(Failure::system("make a timer"))
+        .map_err(KeeperError::system("make a timer"))
 }
 
-fn write_pid(directory: &Path) -> Result<(), Failure> {
+fn write_pid(directory: &Path) -> Result<(), KeeperError> {
     let new = directory.join("keeper.pid.new");
     fs::write(&new, format!("{}\n", std::process::id()))
         .and_then(|()| fs::rename(&new, directory.join("keeper.pid")))
         .map_err(file(directory, "keeper.pid"))
 }
 
-fn start<R>(name: &str, run: impl FnOnce() -> R + Send + 'static) -> Result<(), Failure> {
+fn start<R>(name: &str, run: impl FnOnce() -> R + Send + 'static) -> Result<(), KeeperError> {
     let body = move || {
         run();
     };
     let thread = thread::Builder::new().name(name.into()).stack_size(STACK_LEN).spawn(body);
-    thread.map(drop).map_err(Failure::system("start a thread"))
+    thread.map(drop).map_err(KeeperError::system("start a thread"))
 }
 
-fn file(directory: &Path, name: &str) -> impl FnOnce(io::Error) -> Failure {
+fn file(directory: &Path, name: &str) -> impl FnOnce(io::Error) -> KeeperError {
     let path = directory.join(name);
-    move |source| Failure::File { path, source }
+    move |source| KeeperError::File { path, source }
 }

@@ -60,7 +60,7 @@ pub use cgroup::delegated_service;
 pub use client::Client;
 pub use clock::boottime_ms;
 pub use disk::{filled_by, folder_to_evict};
-pub use failure::Failure;
+pub use failure::KeeperError;
 pub use keeper::run;
 pub use sandbox::{Support, TEMPORARY, count_gpus, mount_points, probe, seal};
 pub use socket::connect;

@@ -10,7 +10,7 @@ use crate::{
     process_tree::{self, Stat},
     shared::Shared,
     table::{Watch, Watched},
-    task_tag::Mark,
+    task_tag::TaskTag,
 };
 
 /// The interval between two checks. A task can exceed its limit by what it allocates in that time.
@@ -86,7 +86,7 @@ fn members(watched: &[Watched]) -> Vec<Vec<(i32, Stat)>> {
         }) else {
             continue;
         };
-        let marked = || Mark::of(top).and_then(|mark| watched.iter().position(|task| task.mark == Some(mark)));
+        let marked = || TaskTag::of(top).and_then(|mark| watched.iter().position(|task| task.mark == Some(mark)));
         if let Some(number) = *owners.entry(top).or_insert_with(marked) {
             members[number].push((*pid, *stat));
         }

@@ -1,7 +1,7 @@
 //! The process tree, as `/proc` shows it.
 //!
 //! A process can leave its group or session with one call, so neither identifies its task. Its ancestors do, or its
-//! [`Mark`] once it has been orphaned and reparented to the keeper.
+//! [`TaskTag`] once it has been orphaned and reparented to the keeper.
 
 use std::{
     collections::HashMap,
@@ -9,7 +9,7 @@ use std::{
     os::unix::fs::FileExt,
 };
 
-use crate::{process, task_tag::Mark};
+use crate::{process, task_tag::TaskTag};
 
 /// About this many processes of a task get SIGTERM one by one; the rest are killed when the task ends.
 const MAX_TOLD: usize = 1_024;
@@ -79,9 +79,9 @@ pub(crate) fn with_descendants(mut found: Vec<i32>) -> Vec<i32> {
 }
 
 /// Asks a process that leads a group to end, and all that belongs to its task. `adopted` are its orphans in a sandbox.
-pub(crate) fn tell(leader: i32, mark: Option<Mark>, adopted: Vec<i32>, signal: i32) {
+pub(crate) fn tell(leader: i32, mark: Option<TaskTag>, adopted: Vec<i32>, signal: i32) {
     let left = children(std::process::id() as i32).into_iter();
-    let orphans = left.filter(|pid| *pid != leader && mark.is_some() && Mark::of(*pid) == mark);
+    let orphans = left.filter(|pid| *pid != leader && mark.is_some() && TaskTag::of(*pid) == mark);
     let all = with_descendants(std::iter::once(leader).chain(orphans).chain(adopted).collect());
     // The group comes first: a script whose command died before the script's own signal would start the next command.
     process::signal_group(leader, signal);

@@ -1,7 +1,7 @@
 //! The reaping thread: reaps children, and ensures that no process of a task is left when its end is reported.
 //!
 //! An *orphan* is a descendant that lost its parent and was reparented to the keeper's main thread, which spawns
-//! nothing itself. Its [`Mark`] identifies its task. It may live as long as the task's main process, or through the
+//! nothing itself. Its [`TaskTag`] identifies its task. It may live as long as the task's main process, or through the
 //! grace period of a task that was asked to end; then it is killed with its descendants. The same holds for a *stray*,
 //! which a task created as a child of the keeper (`CLONE_PARENT`), and for orphans in a sandbox, which go to the
 //! sandbox's init.
@@ -19,14 +19,14 @@ use crate::{
     sandbox::Tenant,
     shared::Shared,
     signals, spawner,
-    table::Leaving,
-    task_tag::Mark,
+    table::EndingTask,
+    task_tag::TaskTag,
 };
 
-/// A task's end waits so long for what was killed: a process may hang in the kernel.
-const PATIENCE_MS: u64 = 2_000;
+/// The timeout for a task's killed processes to exit: a process may hang in the kernel.
+const EXIT_TIMEOUT_MS: u64 = 2_000;
 /// The polling interval while ended tasks still have processes.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The most stopped children that are handled in one round.
 const MAX_STOPPED: usize = 1_024;
 /// The interval between searches for strays; long, because no task creates one by accident.
@@ -43,7 +43,7 @@ pub(crate) fn run(shared: &Arc<Shared>, adopted: Vec<i32>) -> ! {
         reaper.wake_stopped();
         match process::ended_child() {
             Some(pid) => reaper.take(pid),
-            None if !reaper.leaving.is_empty() => process::await_child(Some(LOOK)),
+            None if !reaper.leaving.is_empty() => process::await_child(Some(POLL_INTERVAL)),
             None => {
                 process::await_child(reaper.strays_due.map(|due| due.saturating_duration_since(Instant::now())));
                 if reaper.strays_due.is_none_or(|due| Instant::now() < due) {
@@ -62,9 +62,9 @@ struct Reaper<'a> {
     /// The orphans that were seen and not reaped yet.
     known: HashMap<i32, Orphan>,
     /// Tasks whose main process has exited, each with the time at which its end is reported regardless.
-    leaving: Vec<(Leaving, Option<u64>)>,
+    leaving: Vec<(EndingTask, Option<u64>)>,
     /// The keeper's own mark, shared by processes that belong to no task yet.
-    unmarked: Option<Mark>,
+    unmarked: Option<TaskTag>,
     /// The time of the next search for strays; set if a task has ended since the last search, or there are suspects.
     strays_due: Option<Instant>,
     /// The number of the latest spawn that had begun when the suspects were found.
@@ -73,7 +73,7 @@ struct Reaper<'a> {
 
 #[derive(Clone, Copy)]
 struct Orphan {
-    mark: Option<Mark>,
+    mark: Option<TaskTag>,
     /// The number of the latest spawn when the orphan was found: its task may run but not be in the table yet.
     newest: u64,
     killed: bool,
@@ -86,7 +86,7 @@ impl<'a> Reaper<'a> {
             orphans: Orphans::new(),
             known: HashMap::new(),
             leaving: Vec::new(),
-            unmarked: Mark::of(std::process::id() as i32),
+            unmarked: TaskTag::of(std::process::id() as i32),
             strays_due: None,
             suspected: 0,
         }
@@ -130,7 +130,7 @@ impl<'a> Reaper<'a> {
 
     /// Reaps an orphan, and adds its resource usage to its task.
     fn take_orphan(&mut self, pid: i32) {
-        let mark = self.known.remove(&pid).map_or_else(|| Mark::of(pid), |orphan| orphan.mark);
+        let mark = self.known.remove(&pid).map_or_else(|| TaskTag::of(pid), |orphan| orphan.mark);
         let Ok(used) = process::reap(pid) else { return };
         let Some(mark) = mark else { return };
         match self.leaving.iter_mut().find(|(task, _)| task.mark() == Some(mark)) {
@@ -144,7 +144,7 @@ impl<'a> Reaper<'a> {
         for pid in self.orphans.look() {
             self.known.entry(pid).or_insert_with(|| {
                 let newest = self.shared.lock().newest_making();
-                Orphan { mark: Mark::of(pid), newest, killed: false }
+                Orphan { mark: TaskTag::of(pid), newest, killed: false }
             });
         }
         if !self.known.is_empty() {
@@ -159,13 +159,13 @@ impl<'a> Reaper<'a> {
                 let table = self.shared.lock();
                 if !table.has_grace(&task.key) {
                     table.dismiss_guests(task.key);
-                    until_ms.get_or_insert(now_ms + PATIENCE_MS);
+                    until_ms.get_or_insert(now_ms + EXIT_TIMEOUT_MS);
                 }
             }
             let own = |orphan: &&Orphan| orphan.mark.is_some() && orphan.mark == task.mark();
             for orphan in self.known.values().filter(own) {
                 alone = false;
-                until_ms = until_ms.or(orphan.killed.then_some(now_ms + PATIENCE_MS));
+                until_ms = until_ms.or(orphan.killed.then_some(now_ms + EXIT_TIMEOUT_MS));
             }
             if alone || until_ms.is_some_and(|until_ms| until_ms <= now_ms) {
                 left.push(task);
@@ -179,7 +179,7 @@ impl<'a> Reaper<'a> {
     }
 
     /// Kills a task's leftovers in its sandbox, except during a grace period; returns whether none is left.
-    fn clear_sandbox(&self, task: &mut Leaving, until_ms: &mut Option<u64>, now_ms: u64) -> bool {
+    fn clear_sandbox(&self, task: &mut EndingTask, until_ms: &mut Option<u64>, now_ms: u64) -> bool {
         let Some(cell) = task.cell() else { return true };
         let mut left = cell.orphans(task.mark());
         if cell.tenant() == Tenant::Server && task.mark() != self.unmarked {
@@ -196,7 +196,7 @@ impl<'a> Reaper<'a> {
             Tenant::Server => left.into_iter().for_each(process_tree::kill),
         }
         task.used.cpu_ms += cpu_ms;
-        until_ms.get_or_insert(now_ms + PATIENCE_MS);
+        until_ms.get_or_insert(now_ms + EXIT_TIMEOUT_MS);
         false
     }
 
@@ -214,12 +214,12 @@ impl<'a> Reaper<'a> {
         }
         for (pid, mark) in std::mem::take(&mut table.suspects) {
             // A different mark means that the process id was reused.
-            if !table.knows(pid) && Mark::of(pid) == mark {
+            if !table.knows(pid) && TaskTag::of(pid) == mark {
                 self.known.entry(pid).or_insert(Orphan { mark, newest: 0, killed: false });
             }
         }
         for pid in process_tree::children(std::process::id() as i32) {
-            let mark = Mark::of(pid);
+            let mark = TaskTag::of(pid);
             if !table.knows(pid) && !self.known.contains_key(&pid) && mark.is_some() && mark != self.unmarked {
                 table.suspects.insert(pid, mark);
             }
@@ -258,7 +258,7 @@ mod tests {
     use crate::table::ProcessTable;
 
     /// A child that has the mark of a task of which nobody knows.
-    fn marked(shared: &Shared) -> (Child, i32, Option<Mark>) {
+    fn marked(shared: &Shared) -> (Child, i32, Option<TaskTag>) {
         let child = Command::new("sleep").arg("60").spawn().unwrap();
         let (pid, mark) = (child.id() as i32, shared.next_mark());
         assert!(mark.unwrap().put_on(pid));

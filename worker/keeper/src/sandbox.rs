@@ -31,8 +31,8 @@ use crate::{
     protocol::{self, Network},
 };
 
-/// A cell that no task has needed for so long is removed.
-const IDLE: Duration = Duration::from_secs(5);
+/// A cell is removed when no task has used it for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The parts of a sandbox that depend on the machine.
 #[derive(Debug)]
@@ -98,7 +98,7 @@ impl Sandboxes {
 
     /// Removes the cells that have waited too long.
     pub fn expire(&self) {
-        self.idle().retain(|(_, since)| since.elapsed() < IDLE);
+        self.idle().retain(|(_, since)| since.elapsed() < IDLE_TIMEOUT);
     }
 
     fn firewall(&self, sandbox: &protocol::Sandbox) -> io::Result<Option<Arc<Firewall>>> {

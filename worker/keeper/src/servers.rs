@@ -8,14 +8,14 @@
 //! numbers have four bytes): directory, path of standard output, path of standard error, and the environment,
 //! `NAME=value`. Servers and spares exit when their stream is closed.
 //!
-//! A process whose task has succeeded and left nothing behind may report that ([`Word::Over`]) and become a spare
+//! A process whose task has succeeded and left nothing behind may report that ([`TaskMessage::Over`]) and become a spare
 //! again, for tasks of the same group. Each server in use has one fresh spare, forked in advance, so that no start
 //! waits for a fork. No fresh spare is forked while tasks keep reusing the existing processes.
 
 mod spares;
 mod spawner;
 
-pub(crate) use spares::{Born, Lent, Spare, Word};
+pub(crate) use spares::{AssignedSpare, ForkedProcess, Spare, TaskMessage};
 pub(crate) use spawner::run;
 
 use std::{
@@ -40,7 +40,7 @@ use crate::{
     protocol::{SetForkServer, Spawn},
     sandbox::Sandbox,
     shared::Shared,
-    task_tag::Mark,
+    task_tag::TaskTag,
 };
 
 /// The descriptor of a server's socket.
@@ -57,17 +57,17 @@ const PAUSE_MS: u64 = 1_000;
 /// The delay before a restart if the server never produced a spare.
 const BACKOFF_MS: u64 = 60_000;
 /// The timeout for a server's first spare, which includes loading its program.
-const PATIENCE_FOR_START_MS: u64 = 60_000;
+const START_TIMEOUT_MS: u64 = 60_000;
 /// The timeout for each later fork.
-const PATIENCE_FOR_FORK_MS: u64 = 5_000;
-/// A task's start waits so long for a fork that is under way; then it is made as any other.
-const PATIENCE_FOR_SPARE: Duration = Duration::from_millis(250);
+const FORK_TIMEOUT_MS: u64 = 5_000;
+/// The time that a task waits for a fork in progress before it is started as an ordinary process.
+const SPARE_TIMEOUT: Duration = Duration::from_millis(250);
 /// The delay between taking a spare and forking a new one: the taken spare may come back for reuse.
 const RETURN_MS: u64 = 10;
 /// A server keeps one used spare per processor, up to this many.
 const MAX_SPARES: usize = 8;
 /// The time that a dismissed server or spare may take to exit before it is killed.
-const PATIENCE_FOR_END_MS: u64 = 10_000;
+const EXIT_TIMEOUT_MS: u64 = 10_000;
 /// Used spares are dismissed after this idle time, since they may hold much memory.
 const IDLE_SPARE_MS: u64 = 10_000;
 
@@ -108,7 +108,7 @@ enum State {
         process: Process,
         control: UnixStream,
         /// The spare that was requested and has not reported yet.
-        coming: Option<Coming>,
+        coming: Option<PendingSpare>,
         /// The most recently used spare comes last and is preferred, since its CPU caches are warm.
         spares: Vec<Spare>,
         /// The time when a fresh spare is to be forked, if there is none.
@@ -127,9 +127,9 @@ struct Process {
     log: Arc<File>,
 }
 
-/// A spare that will say its id on this stream.
+/// A spare that will send its id on this stream.
 #[derive(Debug)]
-struct Coming {
+struct PendingSpare {
     stream: UnixStream,
     until_ms: u64,
 }
@@ -141,7 +141,7 @@ pub(crate) struct Servers {
     /// The server id of each unreaped server or spare, dismissed ones included.
     pids: HashMap<i32, Bytes>,
     /// Spares that became tasks.
-    lent: HashMap<i32, Lent>,
+    lent: HashMap<i32, AssignedSpare>,
     /// For processes that won't be reused: the cpu time of the tasks before their last one.
     spent_ms: HashMap<i32, u64>,
     /// Dismissed processes, each with the time at which it is killed: user code may keep them from exiting.
@@ -215,18 +215,18 @@ impl Servers {
     }
 
     /// A spare became a task's process.
-    pub fn lend(&mut self, lent: Lent) {
+    pub fn lend(&mut self, lent: AssignedSpare) {
         self.lent.insert(lent.pid(), lent);
     }
 
     /// The spare that this task's process was.
-    pub fn lent(&self, pid: i32) -> Option<&Lent> {
+    pub fn lent(&self, pid: i32) -> Option<&AssignedSpare> {
         self.lent.get(&pid)
     }
 
     /// Reads the message of a spare that became a task's process.
-    pub fn hear(&self, pid: i32) -> Word {
-        self.lent.get(&pid).map_or(Word::Nothing, Lent::hear)
+    pub fn hear(&self, pid: i32) -> TaskMessage {
+        self.lent.get(&pid).map_or(TaskMessage::Nothing, AssignedSpare::hear)
     }
 
     /// Makes the process of a finished task a spare again, if it may be reused; returns whether it did.
@@ -294,7 +294,9 @@ impl Servers {
                 State::Up { .. } if server.used_ms + IDLE_MS <= now_ms => {
                     (server.state, server.wanted) = (State::Down { until_ms: 0 }, false);
                 }
-                State::Up { coming: Some(Coming { until_ms, .. }), .. } if *until_ms <= now_ms => server.fail(now_ms),
+                State::Up { coming: Some(PendingSpare { until_ms, .. }), .. } if *until_ms <= now_ms => {
+                    server.fail(now_ms)
+                }
                 State::Up { coming, spares, wanted_ms, .. } => {
                     spares.retain(|spare| spare.is_new() || now_ms < spare.since_ms + IDLE_SPARE_MS);
                     if coming.is_none() && *wanted_ms <= now_ms && !spares.iter().any(Spare::is_new) {
@@ -317,7 +319,7 @@ impl Servers {
         let (all, pids) = (&self.all, &self.pids);
         self.leaving.retain(|pid, _| pids.contains_key(pid));
         for (pid, _) in pids.iter().filter(|(pid, id)| !all.get(*id).is_some_and(|server| wanted(server, **pid))) {
-            let due_ms = *self.leaving.entry(*pid).or_insert(now_ms + PATIENCE_FOR_END_MS);
+            let due_ms = *self.leaving.entry(*pid).or_insert(now_ms + EXIT_TIMEOUT_MS);
             if due_ms <= now_ms {
                 // A process in `pids` is not reaped yet, so its id can't have been reused.
                 process::signal_group(*pid, libc::SIGKILL);
@@ -331,7 +333,7 @@ impl Servers {
         let due = |server: &Server| match &server.state {
             State::Down { until_ms } => server.wanted.then_some(*until_ms),
             State::Starting => None,
-            State::Up { coming: Some(Coming { until_ms, .. }), .. } => Some(*until_ms),
+            State::Up { coming: Some(PendingSpare { until_ms, .. }), .. } => Some(*until_ms),
             State::Up { spares, wanted_ms, .. } => {
                 let idle = spares.iter().filter(|spare| !spare.is_new()).map(|spare| spare.since_ms + IDLE_SPARE_MS);
                 let wanted = (!spares.iter().any(Spare::is_new)).then_some(*wanted_ms);
@@ -384,9 +386,9 @@ impl Servers {
     pub fn fork(&mut self, id: &Bytes, now_ms: u64) {
         let Some(server) = self.all.get_mut(id) else { return };
         let State::Up { control, coming: coming @ None, warm, .. } = &mut server.state else { return };
-        let patience = if *warm { PATIENCE_FOR_FORK_MS } else { PATIENCE_FOR_START_MS };
+        let patience = if *warm { FORK_TIMEOUT_MS } else { START_TIMEOUT_MS };
         match spares::ask(control) {
-            Ok(stream) => *coming = Some(Coming { stream, until_ms: now_ms + patience }),
+            Ok(stream) => *coming = Some(PendingSpare { stream, until_ms: now_ms + patience }),
             Err(_) => server.fail(now_ms),
         }
     }
@@ -394,7 +396,7 @@ impl Servers {
     /// The streams on which spares will say their ids.
     pub fn coming(&self) -> Vec<(Bytes, OwnedFd)> {
         let stream = |(id, server): (&Bytes, &Server)| match &server.state {
-            State::Up { coming: Some(Coming { stream, .. }), .. } => {
+            State::Up { coming: Some(PendingSpare { stream, .. }), .. } => {
                 Some((id.clone(), stream.as_fd().try_clone_to_owned().ok()?))
             }
             _ => None,
@@ -403,12 +405,12 @@ impl Servers {
     }
 
     /// Records a new spare's report; `born` is `None` if the report was invalid, which fails the server.
-    pub fn came(&mut self, id: &Bytes, born: Option<Born>, mark: Option<Mark>, now_ms: u64) {
+    pub fn came(&mut self, id: &Bytes, born: Option<ForkedProcess>, mark: Option<TaskTag>, now_ms: u64) {
         let Some(server) = self.all.get_mut(id) else { return };
         let State::Up { process, coming, spares, warm, .. } = &mut server.state else { return };
-        let Some(Coming { stream, .. }) = coming.take() else { return };
+        let Some(PendingSpare { stream, .. }) = coming.take() else { return };
         match born {
-            Some(Born { pid, .. }) if self.strangers.contains(&pid) => {
+            Some(ForkedProcess { pid, .. }) if self.strangers.contains(&pid) => {
                 self.strangers.retain(|stranger| *stranger != pid);
             }
             Some(born) if born.is_child && !self.pids.contains_key(&born.pid) => {
@@ -437,7 +439,7 @@ pub(crate) fn spare(shared: &Shared, spawn: &Spawn) -> Option<Spare> {
     if spawn.fork_server.is_empty() || spawn.takes_input {
         return None;
     }
-    let until = Instant::now() + PATIENCE_FOR_SPARE;
+    let until = Instant::now() + SPARE_TIMEOUT;
     let mut hurried = false;
     let mut table = shared.lock();
     let found = loop {

@@ -16,16 +16,16 @@ use rustix::{
 };
 
 use crate::{
-    Failure,
+    KeeperError,
     cgroup::{Cgroups, Limits, Slot},
     clock::now,
     confinement::Confinement,
     protocol::Spawn,
     sandbox::{Sandboxes, Tenant},
-    servers::Lent,
+    servers::AssignedSpare,
     streams::Streams,
-    table::{Leaving, Left, ProcessTable},
-    task_tag::{Mark, Marks},
+    table::{EndedTask, EndingTask, ProcessTable},
+    task_tag::{TagAllocator, TaskTag},
 };
 
 /// The state that all threads of a keeper share.
@@ -35,7 +35,7 @@ pub(crate) struct Shared {
     pub streams: Streams,
     /// An epoll set, ready when the pipe of a task that reads has room again.
     pub rooms: Arc<OwnedFd>,
-    pub marks: Option<Marks>,
+    pub marks: Option<TagAllocator>,
     /// Sandboxes that wait for tasks.
     pub cells: Sandboxes,
     /// `None` where the keeper may not create cgroups.
@@ -61,22 +61,25 @@ pub(crate) struct Shared {
 
 /// The longest delay of messages that are not urgent. A short process's start is thus sent with its end, which wakes
 /// the main thread and the agent once instead of twice.
-const SOON: Timespec = Timespec { tv_sec: 0, tv_nsec: 10_000_000 };
+const MAX_SEND_DELAY: Timespec = Timespec { tv_sec: 0, tv_nsec: 10_000_000 };
 /// An end is told at once if fewer processes than this wait behind it, so that the agent orders more in time.
 const SHORT_CHAIN: usize = 4;
 
 impl Shared {
-    pub fn new(table: ProcessTable, cgroups: Option<Arc<Cgroups>>) -> Result<Shared, Failure> {
-        let event =
-            || eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK).map_err(Failure::system("make an eventfd"));
+    pub fn new(table: ProcessTable, cgroups: Option<Arc<Cgroups>>) -> Result<Shared, KeeperError> {
+        let event = || {
+            eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK).map_err(KeeperError::system("make an eventfd"))
+        };
         let (wake, servers) = (event()?, event()?);
         let soon = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)
-            .map_err(Failure::system("make a timer"))?;
+            .map_err(KeeperError::system("make a timer"))?;
         Ok(Shared {
             table: Mutex::new(table),
             streams: Streams::new()?,
-            rooms: Arc::new(epoll::create(epoll::CreateFlags::CLOEXEC).map_err(Failure::system("make an epoll set"))?),
-            marks: Marks::new(),
+            rooms: Arc::new(
+                epoll::create(epoll::CreateFlags::CLOEXEC).map_err(KeeperError::system("make an epoll set"))?,
+            ),
+            marks: TagAllocator::new(),
             cells: Sandboxes::default(),
             cgroups,
             ordered: Condvar::new(),
@@ -88,7 +91,7 @@ impl Shared {
             soon,
             soon_set: AtomicBool::new(false),
             servers,
-            lent: epoll::create(epoll::CreateFlags::CLOEXEC).map_err(Failure::system("make an epoll set"))?,
+            lent: epoll::create(epoll::CreateFlags::CLOEXEC).map_err(KeeperError::system("make an epoll set"))?,
         })
     }
 
@@ -107,8 +110,8 @@ impl Shared {
     }
 
     /// The mark for a new task; `None` if this system doesn't support marks.
-    pub fn next_mark(&self) -> Option<Mark> {
-        self.marks.as_ref().map(Marks::next)
+    pub fn next_mark(&self) -> Option<TaskTag> {
+        self.marks.as_ref().map(TagAllocator::next)
     }
 
     /// An empty sandbox and an empty cgroup, as far as the order asks for them.
@@ -124,8 +127,8 @@ impl Shared {
     }
 
     /// Reports the ends of tasks whose processes are gone, and calls `spawn` with the number of orders that wait then.
-    pub fn tell(&self, tasks: Vec<Leaving>, spawn: impl FnOnce(usize)) {
-        let left: Vec<Left> = tasks.into_iter().map(|task| task.settle(&self.streams, &self.cells)).collect();
+    pub fn tell(&self, tasks: Vec<EndingTask>, spawn: impl FnOnce(usize)) {
+        let left: Vec<EndedTask> = tasks.into_iter().map(|task| task.settle(&self.streams, &self.cells)).collect();
         let mut table = self.lock();
         let now = now();
         let can_wait = left.iter().all(|left| table.core.has_chain(left.key, SHORT_CHAIN)) && !left.is_empty();
@@ -155,10 +158,10 @@ impl Shared {
         }
     }
 
-    /// Makes the main thread look at the table within [`SOON`].
+    /// Makes the main thread look at the table within [`MAX_SEND_DELAY`].
     pub fn wake_soon(&self) {
         if !self.soon_set.swap(true, Ordering::SeqCst) {
-            let once = Itimerspec { it_interval: Timespec { tv_sec: 0, tv_nsec: 0 }, it_value: SOON };
+            let once = Itimerspec { it_interval: Timespec { tv_sec: 0, tv_nsec: 0 }, it_value: MAX_SEND_DELAY };
             timerfd_settime(&self.soon, TimerfdTimerFlags::empty(), &once).expect("a timer that was made can be set");
         }
     }
@@ -178,7 +181,7 @@ impl Shared {
     }
 
     /// Has [`Shared::heard`] tell, once, when there is something to read on this stream.
-    pub fn listen_to(&self, lent: &Lent) -> rustix::io::Result<()> {
+    pub fn listen_to(&self, lent: &AssignedSpare) -> rustix::io::Result<()> {
         let (pid, once) =
             (epoll::EventData::new_u64(lent.pid() as u64), epoll::EventFlags::IN | epoll::EventFlags::ONESHOT);
         match epoll::modify(&self.lent, lent.stream(), pid, once) {

@@ -1,7 +1,7 @@
 //! Makes a process: a clone that shares memory until its program is loaded, as posix_spawn does it.
 //!
 //! posix_spawn itself won't do, because the new process must ask to die with the keeper (`PR_SET_PDEATHSIG`) and bear
-//! its task's [`Mark`] before its program runs, and must say which step failed. The signal of the parent's death follows
+//! its task's [`TaskTag`] before its program runs, and must say which step failed. The signal of the parent's death follows
 //! the *thread* that made the process, so that thread must outlive it.
 #![allow(unsafe_code)]
 
@@ -14,7 +14,7 @@ use std::{
 
 use worker_core::End;
 
-use crate::{descriptors, interpreter, prepare::Prepared, servers::CONTROL, task_tag::Mark};
+use crate::{descriptors, interpreter, prepare::Prepared, servers::CONTROL, task_tag::TaskTag};
 
 /// Bytes of the stack on which the new process prepares itself; it needs about 1 KiB.
 const STACK_LEN: usize = 64 << 10;
@@ -72,13 +72,13 @@ pub(crate) fn spawn(
     prepared: &Prepared,
     inlet: Option<c_int>,
     outlets: [c_int; 2],
-    mark: Option<Mark>,
+    mark: Option<TaskTag>,
     cgroups: &[c_int],
     control: Option<c_int>,
     stack: &mut Stack,
 ) -> io::Result<Spawned> {
     let (parent, files) = (prepared.room.keeper(), descriptors::limit());
-    let mut birth = Birth { prepared, inlet, outlets, mark, cgroups, control, parent, files, failed: None };
+    let mut birth = ChildSetup { prepared, inlet, outlets, mark, cgroups, control, parent, files, failed: None };
     // SAFETY: the new process runs `be_born` on a stack of its own, in our memory, while this thread waits: so
     // `birth` outlives its use. `be_born` makes only system calls and touches nothing but `birth` and
     // its stack. CLONE_SIGHAND is absent: what it does to signals is its own.
@@ -104,11 +104,11 @@ pub(crate) fn spawn(
     })
 }
 
-struct Birth<'a> {
+struct ChildSetup<'a> {
     prepared: &'a Prepared,
     inlet: Option<c_int>,
     outlets: [c_int; 2],
-    mark: Option<Mark>,
+    mark: Option<TaskTag>,
     cgroups: &'a [c_int],
     control: Option<c_int>,
     parent: i32,
@@ -135,9 +135,9 @@ pub(crate) enum Step {
 
 /// The child's entry point, in the keeper's memory. It execs or exits, and never returns.
 extern "C" fn be_born(birth: *mut c_void) -> c_int {
-    // SAFETY: `spawn` passes a pointer to its `Birth` and waits until this process no longer uses it.
+    // SAFETY: `spawn` passes a pointer to its `ChildSetup` and waits until this process no longer uses it.
     unsafe {
-        let birth = &mut *birth.cast::<Birth<'_>>();
+        let birth = &mut *birth.cast::<ChildSetup<'_>>();
         let failed = prepare_and_run(birth);
         ptr::write_volatile(&mut birth.failed, Some(failed));
         libc::_exit(127)
@@ -149,7 +149,7 @@ extern "C" fn be_born(birth: *mut c_void) -> c_int {
 /// # Safety
 ///
 /// Runs in a process that shares its parent's memory: system calls only.
-unsafe fn prepare_and_run(birth: &Birth<'_>) -> (Step, c_int) {
+unsafe fn prepare_and_run(birth: &ChildSetup<'_>) -> (Step, c_int) {
     let prepared = birth.prepared;
     // SAFETY: system calls on valid, null-terminated strings; the signal set is initialised by sigemptyset.
     unsafe {

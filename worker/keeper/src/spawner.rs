@@ -19,7 +19,7 @@ use crate::{
     process,
     protocol::Spawn,
     sandbox::Tenant,
-    servers::{self, Lent, Spare},
+    servers::{self, AssignedSpare, Spare},
     shared::Shared,
     signals,
     spawn::{Spawned, Stack},
@@ -99,7 +99,10 @@ fn make(shared: &Arc<Shared>, stack: Option<&mut Stack>, SpawnRequest { key, spa
 }
 
 /// Prepares a task's start, and takes its process from a fork server if one offers it.
-fn prepare(shared: &Shared, mut spawn: Spawn) -> Result<(Prepared, RunningProcess, Option<Lent>), (End, String)> {
+fn prepare(
+    shared: &Shared,
+    mut spawn: Spawn,
+) -> Result<(Prepared, RunningProcess, Option<AssignedSpare>), (End, String)> {
     let prepared = Prepared::new(&spawn)?;
     let input = spawn.takes_input.then(|| Input::new(Arc::clone(&shared.rooms), &prepared.room));
     let input = input.transpose().map_err(|error| cannot_make("pipe", error))?;
@@ -134,7 +137,7 @@ fn prepare(shared: &Shared, mut spawn: Spawn) -> Result<(Prepared, RunningProces
 }
 
 /// Enters the outcome of a spawn in the table.
-fn enter(shared: &Shared, mut table: MutexGuard<'_, ProcessTable>, tried: SpawnResult, forked: Option<Lent>) {
+fn enter(shared: &Shared, mut table: MutexGuard<'_, ProcessTable>, tried: SpawnResult, forked: Option<AssignedSpare>) {
     let SpawnResult { key, number, spawned, made } = tried;
     match spawned {
         Ok(spawned) => {
@@ -176,7 +179,7 @@ fn cannot_make(what: &str, error: impl Display) -> (End, String) {
 }
 
 /// The process from the fork server that the order names, if it has one.
-fn fork(shared: &Shared, wanted: &Spawn, written: &Written) -> Option<Lent> {
+fn fork(shared: &Shared, wanted: &Spawn, written: &Written) -> Option<AssignedSpare> {
     let mut spare = servers::spare(shared, wanted)?;
     let admitted = limit(shared, &mut spare, Limits::of(wanted));
     // A spare that was killed earlier would be reported as a killed task.

@@ -11,7 +11,7 @@
 
 mod handover;
 
-pub(crate) use handover::Held;
+pub(crate) use handover::PauseGuard;
 
 mod times;
 
@@ -40,19 +40,19 @@ use rustix::{
     pipe::{PipeFlags, pipe_with},
 };
 
-use crate::{Failure, isolation::Isolation, protocol::Spawn};
+use crate::{KeeperError, isolation::Isolation, protocol::Spawn};
 
 /// Bytes of one read: the default capacity of a pipe.
 const CHUNK: usize = 64 << 10;
 /// Bytes of the first read from a pipe that is probably empty.
 const LINE: usize = 512;
 /// The most bytes read from one pipe before the next pipe's turn.
-const TURN: usize = 1 << 20;
+const MAX_BYTES_PER_TURN: usize = 1 << 20;
 /// The most bytes drained from a pipe after its task's end, in case a process keeps writing.
 const MAX_LEFT: usize = 16 << 20;
 /// The pause after a round with little output, so that single lines don't each cost a wake-up.
-const PAUSE: Duration = Duration::from_millis(2);
-const LITTLE: usize = 16 << 10;
+const BATCH_DELAY: Duration = Duration::from_millis(2);
+const SMALL_ROUND_BYTES: usize = 16 << 10;
 /// The mode of a new log file, before the umask.
 const MODE: u32 = 0o644;
 
@@ -81,21 +81,21 @@ struct Spool {
     path: PathBuf,
     /// The log file; none until there is something to write.
     file: Option<File>,
-    lost: Option<Lost>,
+    lost: Option<LostOutput>,
     times: times::Times,
 }
 
 /// Output of a task that could not be stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Lost {
+pub(crate) struct LostOutput {
     pub bytes: u64,
     /// The error of the first failed write.
     pub errno: i32,
 }
 
 impl Streams {
-    pub fn new() -> Result<Streams, Failure> {
-        let epoll = epoll::create(epoll::CreateFlags::CLOEXEC).map_err(Failure::system("make an epoll set"))?;
+    pub fn new() -> Result<Streams, KeeperError> {
+        let epoll = epoll::create(epoll::CreateFlags::CLOEXEC).map_err(KeeperError::system("make an epoll set"))?;
         Ok(Streams { epoll, all: Mutex::default(), newest: AtomicU64::new(0) })
     }
 
@@ -134,19 +134,19 @@ impl Streams {
             for event in &events {
                 let event: &epoll::Event = event;
                 let pipe = self.all().get(&event.data.u64()).cloned();
-                most = most.max(pipe.map_or(0, |pipe| pipe.empty(&mut buffer, TURN)));
+                most = most.max(pipe.map_or(0, |pipe| pipe.empty(&mut buffer, MAX_BYTES_PER_TURN)));
             }
-            if most < LITTLE {
-                thread::sleep(PAUSE);
+            if most < SMALL_ROUND_BYTES {
+                thread::sleep(BATCH_DELAY);
             }
         }
     }
 
     /// The task has ended, and nothing of it is left: stores what is left in its pipes, and closes them.
-    pub fn close(&self, written: Written) -> Option<Lost> {
+    pub fn close(&self, written: Written) -> Option<LostOutput> {
         // Most pipes are empty by now.
         let mut buffer = Vec::with_capacity(LINE);
-        let mut lost: Option<Lost> = None;
+        let mut lost: Option<LostOutput> = None;
         for (number, pipe) in written.pipes {
             self.all().remove(&number);
             if let Some(name) = &pipe.name {
@@ -156,7 +156,7 @@ impl Streams {
             pipe.empty(&mut buffer, MAX_LEFT);
             let spool = pipe.spool();
             lost = match (lost, spool.lost) {
-                (Some(one), Some(other)) => Some(Lost { bytes: one.bytes + other.bytes, ..one }),
+                (Some(one), Some(other)) => Some(LostOutput { bytes: one.bytes + other.bytes, ..one }),
                 (one, other) => one.or(other),
             };
         }
@@ -218,7 +218,9 @@ impl Spool {
             match self.write(data) {
                 Ok(length) => data = &data[length..],
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => self.lost = Some(Lost { bytes: 0, errno: error.raw_os_error().unwrap_or(libc::EIO) }),
+                Err(error) => {
+                    self.lost = Some(LostOutput { bytes: 0, errno: error.raw_os_error().unwrap_or(libc::EIO) })
+                }
             }
         }
         if let Some(lost) = &mut self.lost {

@@ -31,16 +31,16 @@ use crate::{
         Disk, Expired, FromKeeper, LimitGrace, Process, SetSession, SetTimeLimit, Spawn, Started, Stop, Upgrade,
         Welcome, Withdraw, from_agent::Message as FromAgent, from_keeper::Message as ToAgent,
     },
-    servers::{Born, Servers},
+    servers::{ForkedProcess, Servers},
     spawn::Spawned,
     streams::Written,
-    task_tag::Mark,
+    task_tag::TaskTag,
     upgrade::{HANDOVER_VERSION, own_program},
     usage::Usage,
     words::exited,
 };
 
-pub(crate) use ends::{Leaving, Left};
+pub(crate) use ends::{EndedTask, EndingTask};
 
 /// Bytes of memos and ends kept for the agent; a welcome, which carries them all, must fit a frame.
 const MAX_KEPT: usize = frames::MAX_LEN - (1 << 20);
@@ -83,7 +83,7 @@ pub(crate) struct RunningProcess {
     pub input: Option<Input>,
     pub written: Written,
     /// The mark of the task's processes.
-    pub mark: Option<Mark>,
+    pub mark: Option<TaskTag>,
     /// The memory limit; 0: none.
     pub memory_mib: u64,
     /// The task's order, from which guests get their room and environment.
@@ -112,7 +112,7 @@ pub(crate) enum Watch {
 /// A running task with such a limit.
 pub(crate) struct Watched {
     pub main: i32,
-    pub mark: Option<Mark>,
+    pub mark: Option<TaskTag>,
     pub key: Key,
     /// The memory limit; 0: none.
     pub limit_mib: u64,
@@ -134,7 +134,7 @@ pub(crate) struct ProcessTable {
     pids: HashMap<i32, Main>,
     guests: HashMap<i32, guests::ExecProcess>,
     /// The marks of tasks whose main processes live.
-    marks: HashSet<Mark>,
+    marks: HashSet<TaskTag>,
     /// The fork servers and their spares.
     pub servers: Servers,
     /// The numbers of the spawns under way, whose children may not be in the table yet.
@@ -145,7 +145,7 @@ pub(crate) struct ProcessTable {
     newest: u64,
     /// Children that were unknown at the last search for strays and have not become tasks since. A fork server's
     /// process is unknown for a moment before each of its tasks.
-    pub suspects: HashMap<i32, Option<Mark>>,
+    pub suspects: HashMap<i32, Option<TaskTag>>,
     /// The processes whose standard input the agent feeds.
     reading: BTreeSet<i32>,
     /// The upgrade that the present agent has requested, and when.
@@ -205,7 +205,7 @@ impl ProcessTable {
     }
 
     /// Handles a message from the agent.
-    pub fn hear_agent(&mut self, message: FromAgent, now: Now) {
+    pub fn handle_agent_message(&mut self, message: FromAgent, now: Now) {
         match message {
             FromAgent::SetSession(SetSession { session, connection, deadline_ms }) => {
                 self.core.set_session(KeptSession { session, connection, deadline_ms }, now);
@@ -301,7 +301,7 @@ impl ProcessTable {
     }
 
     /// A process says that it is a spare of this server.
-    pub fn came(&mut self, server: &Bytes, born: Option<Born>, mark: Option<Mark>, now_ms: u64) {
+    pub fn came(&mut self, server: &Bytes, born: Option<ForkedProcess>, mark: Option<TaskTag>, now_ms: u64) {
         let born = born.filter(|born| !self.pids.contains_key(&born.pid) && !self.guests.contains_key(&born.pid));
         self.servers.came(server, born, mark, now_ms);
     }

@@ -15,34 +15,34 @@ const HIGHEST: u64 = 1 << 62;
 
 /// The value that all processes of one task share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) struct Mark(pub u64);
+pub(crate) struct TaskTag(pub u64);
 
-/// Hands out decreasing marks: lowering a limit needs no privilege, so a marked process can be marked again.
-pub(crate) struct Marks {
+/// Hands out decreasing tags: lowering a limit needs no privilege, so a tagged process can be tagged again.
+pub(crate) struct TagAllocator {
     last: AtomicU64,
 }
 
-impl Marks {
+impl TagAllocator {
     /// None where the system has no such limit.
-    pub fn new() -> Option<Marks> {
+    pub fn new() -> Option<TagAllocator> {
         let highest = limit(0)?.min(HIGHEST);
-        Mark(highest).put_on(0).then(|| Marks { last: AtomicU64::new(highest) })
+        TaskTag(highest).put_on(0).then(|| TagAllocator { last: AtomicU64::new(highest) })
     }
 
     /// Gives out none of the marks that the keeper has used before its upgrade.
-    pub fn continue_below(&self, last: Mark) {
+    pub fn continue_below(&self, last: TaskTag) {
         self.last.fetch_min(last.0, Ordering::Relaxed);
     }
 
-    pub fn next(&self) -> Mark {
-        Mark(self.last.fetch_sub(1, Ordering::Relaxed) - 1)
+    pub fn next(&self) -> TaskTag {
+        TaskTag(self.last.fetch_sub(1, Ordering::Relaxed) - 1)
     }
 }
 
-impl Mark {
+impl TaskTag {
     /// The mark of a process; an unmarked process yields a value that no task has. `None`: the process is gone.
-    pub fn of(pid: i32) -> Option<Mark> {
-        limit(pid).map(Mark)
+    pub fn of(pid: i32) -> Option<TaskTag> {
+        limit(pid).map(TaskTag)
     }
 
     /// Marks a process (0: the caller) and its future children. Makes only a system call, so it is safe before exec.
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn a_mark_is_inherited_and_can_be_followed_by_the_next() {
-        let marks = Marks { last: AtomicU64::new(HIGHEST) };
+        let marks = TagAllocator { last: AtomicU64::new(HIGHEST) };
         let mut command = Command::new("sh");
         command.args(["-c", "read line; setsid sleep 60 & echo $!; wait"]);
         let mut child =
@@ -92,8 +92,8 @@ mod tests {
         let mut told = String::new();
         std::io::BufRead::read_line(&mut std::io::BufReader::new(child.stdout.take().unwrap()), &mut told).unwrap();
         let grandchild = told.trim().parse().unwrap();
-        let found = (Mark::of(pid), Mark::of(grandchild));
-        assert_eq!(written_limit(grandchild).map(Mark), found.1);
+        let found = (TaskTag::of(pid), TaskTag::of(grandchild));
+        assert_eq!(written_limit(grandchild).map(TaskTag), found.1);
         crate::process::signal(grandchild, libc::SIGKILL);
         child.wait().unwrap();
         assert_eq!(found, (Some(second), Some(second)));

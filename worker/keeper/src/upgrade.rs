@@ -53,12 +53,12 @@ pub(crate) enum Obstacle {
 
 /// The descriptors that the next program inherits.
 #[derive(Default)]
-pub(crate) struct Passed(Vec<RawFd>);
+pub(crate) struct InheritedDescriptors(Vec<RawFd>);
 
 /// The descriptors that this program has inherited. Dropping this closes the descriptors that nobody took.
 pub(crate) struct Inherited(RefCell<HashMap<RawFd, OwnedFd>>);
 
-impl Passed {
+impl InheritedDescriptors {
     /// The caller keeps the descriptor open until the program is executed.
     pub fn add(&mut self, file: impl AsFd) -> RawFd {
         let number = file.as_fd().as_raw_fd();
@@ -107,7 +107,7 @@ pub(crate) fn execute(
         return Err(io::Error::other("the agent's program was replaced since it started").into());
     }
     let table = shared.lock();
-    let mut passed = Passed::default();
+    let mut passed = InheritedDescriptors::default();
     let (saved, _spools) = table.save(&mut passed).ok_or(Obstacle::Busy)?;
     let has_tasks = table.core.alive() > 0;
     if has_tasks && !threads::can_end_harmlessly() {
@@ -128,7 +128,12 @@ pub(crate) fn execute(
     Err(error.into())
 }
 
-fn replace(path: &[u8], handover: &Handover, mut passed: Passed, has_tasks: bool) -> io::Result<Infallible> {
+fn replace(
+    path: &[u8],
+    handover: &Handover,
+    mut passed: InheritedDescriptors,
+    has_tasks: bool,
+) -> io::Result<Infallible> {
     let mut file = File::from(memfd_create("handover", MemfdFlags::CLOEXEC)?);
     file.write_all(&handover.encode_to_vec())?;
     file.rewind()?;
@@ -141,7 +146,7 @@ fn replace(path: &[u8], handover: &Handover, mut passed: Passed, has_tasks: bool
     let arguments = Strings::new(&arguments).ok_or(io::ErrorKind::InvalidInput)?;
     let path = CString::new(path)?;
 
-    let _powerless = has_tasks.then(threads::Powerless::begin).transpose()?;
+    let _powerless = has_tasks.then(threads::UnprivilegedThreads::begin).transpose()?;
     passed.set_flags(0);
     // SAFETY: null-terminated arrays of null-terminated strings.
     unsafe { libc::execve(path.as_ptr(), arguments.pointers().as_ptr(), environment.pointers().as_ptr()) };

@@ -383,7 +383,7 @@ fn a_guardian_ends_with_its_keeper() {
 fn there_is_one_keeper_per_directory() {
     let keeper = Keeper::start();
     let failure = worker_keeper::run(keeper.directory()).unwrap_err();
-    assert!(matches!(failure, worker_keeper::Failure::AlreadyRunning { .. }), "{failure}");
+    assert!(matches!(failure, worker_keeper::KeeperError::AlreadyRunning { .. }), "{failure}");
 }
 
 #[test]

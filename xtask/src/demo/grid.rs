@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The polling interval for progress; each poll starts a process.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Lines of a log that are shown after an error.
 const LAST_LINES: usize = 10;
 
@@ -93,7 +93,7 @@ impl<'a> Grid<'a> {
                 return Ok(done);
             }
             ensure!(start.elapsed() < limit, "only {done} tasks in {limit:?}: {shown}");
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 

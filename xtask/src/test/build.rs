@@ -11,7 +11,7 @@ use std::{
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
-use super::{Surroundings, seconds};
+use super::{StepContext, seconds};
 use crate::process;
 
 /// The result of a build.
@@ -39,7 +39,7 @@ pub struct TestProgram {
 
 impl Build {
     /// Compiles everything, and prints the errors.
-    pub fn run(surroundings: &Surroundings) -> anyhow::Result<Self> {
+    pub fn run(surroundings: &StepContext) -> anyhow::Result<Self> {
         surroundings.say("started");
         let (start, log, mut build) = (Instant::now(), surroundings.logs.join("build.json"), Self::default());
         // `--tests` leaves out a test program with `test = false`, even if the same command names it.

@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::Context;
 
-use super::{Surroundings, Tally, libtest};
+use super::{StepContext, Tally, libtest};
 use crate::{process, python::on_path, tools};
 
 const QEMU: &str = "qemu-system-x86_64";
@@ -60,7 +60,7 @@ const FILES: [(&str, &str); 8] = [
 ];
 
 /// Boots the machine, and counts the tests that it prints.
-pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
     if env::consts::ARCH != "x86_64" {
         return Ok(surroundings.skip_even_in_ci("the virtual machine needs an x86-64 host"));
     }
@@ -94,7 +94,7 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
 }
 
 /// Makes the machine's files.
-fn fill(surroundings: &Surroundings, root: &Path, busybox: &Path) -> anyhow::Result<()> {
+fn fill(surroundings: &StepContext, root: &Path, busybox: &Path) -> anyhow::Result<()> {
     let (workspace, interrupt) = (surroundings.workspace, surroundings.interrupt);
     let place = |path: &str| crate::package::place(root, path.trim_start_matches('/'));
     let copy =

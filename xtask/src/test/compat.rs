@@ -5,7 +5,7 @@ use std::{
     process::{Command, ExitCode},
 };
 
-use super::{Surroundings, Tally, pytest};
+use super::{StepContext, Tally, pytest};
 use crate::{
     process::{self, Interrupt},
     python::Environment,
@@ -15,7 +15,7 @@ use crate::{
 const DIRECTORY: &str = "tests/compat";
 
 /// Compares the built programs and the sources with the committed listing.
-pub(super) fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+pub(super) fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
     let mut python = interpreter(surroundings.workspace, surroundings.interrupt)?;
     pytest::run(surroundings, python.current_dir(&surroundings.workspace.root), &["-q", "--tb=short", DIRECTORY])
 }

@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::ensure;
 
-use super::{Surroundings, Tally};
+use super::{StepContext, Tally};
 use crate::{
     process::{self, Ended},
     python::on_path,
@@ -21,7 +21,7 @@ const VERSION: &str = "0.19.0";
 /// The default advisory database of `cargo deny`.
 const DATABASE: &str = "https://github.com/RustSec/advisory-db";
 /// A database that hasn't answered by then can't be reached.
-const PATIENCE: Duration = Duration::from_secs(15);
+const DATABASE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The platform, as in `deny.toml`. Crates for other systems aren't even downloaded.
 const PLATFORM: &str = "x86_64-unknown-linux-gnu";
 
@@ -48,13 +48,13 @@ git add crates
 git -c user.name=test -c user.email=test@example.org -c commit.gpgsign=false commit --quiet --message planted"#;
 
 struct Deny<'a> {
-    surroundings: &'a Surroundings<'a>,
+    surroundings: &'a StepContext<'a>,
     program: PathBuf,
     metadata: PathBuf,
 }
 
 /// Checks licences and sources, and advisories where their database can be reached.
-pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
     let program = match program(surroundings) {
         Ok(program) => program,
         Err(error) => return Ok(surroundings.skip(error)),
@@ -81,7 +81,7 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     Ok(tally)
 }
 
-fn program(surroundings: &Surroundings) -> anyhow::Result<PathBuf> {
+fn program(surroundings: &StepContext) -> anyhow::Result<PathBuf> {
     if on_path("micromamba").is_none() {
         let compile = || tools::cargo(surroundings.workspace, "cargo-deny", VERSION, surroundings.interrupt);
         return on_path("cargo-deny").map_or_else(compile, Ok);
@@ -93,10 +93,12 @@ fn program(surroundings: &Surroundings) -> anyhow::Result<PathBuf> {
 impl Deny<'_> {
     /// Updates the advisories; false if their server doesn't answer. Any other failure is an error.
     fn fetch(&self, config: &Path, environment: &[(&str, &str)]) -> anyhow::Result<bool> {
-        let Surroundings { logs, interrupt, workspace, .. } = self.surroundings;
+        let StepContext { logs, interrupt, workspace, .. } = self.surroundings;
         let mut ask = Command::new("git");
         ask.args(["ls-remote", DATABASE, "HEAD"]).env("GIT_TERMINAL_PROMPT", "0").envs(environment.iter().copied());
-        if process::run_into(&mut ask, &logs.join("deny-database.log"), PATIENCE, interrupt)?.0 != Ended::Success {
+        if process::run_into(&mut ask, &logs.join("deny-database.log"), DATABASE_TIMEOUT, interrupt)?.0
+            != Ended::Success
+        {
             return Ok(false);
         }
         let mut fetch = Command::new(&self.program);

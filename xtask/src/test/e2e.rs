@@ -2,7 +2,7 @@
 
 use std::{env, path::PathBuf, process::Command};
 
-use super::{Surroundings, Tally, build::TestProgram, libtest, python};
+use super::{StepContext, Tally, build::TestProgram, libtest, python};
 use crate::{python::Environment, tools};
 
 const DIRECTORY: &str = "tests/e2e";
@@ -11,7 +11,7 @@ const DIRECTORY: &str = "tests/e2e";
 const UV: &str = "uv==0.13.15";
 
 /// Tests wait more than they work, but a grid is nine processes: more at once would time out on two cores.
-const TESTS_AT_ONCE: usize = 7;
+const MAX_CONCURRENT_TESTS: usize = 7;
 
 /// Whether one of this module's steps runs the program.
 pub fn runs(test: &TestProgram) -> bool {
@@ -19,27 +19,27 @@ pub fn runs(test: &TestProgram) -> bool {
 }
 
 /// Runs the tests that can share the machine.
-pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    let Surroundings { workspace, interrupt, .. } = surroundings;
+pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
+    let StepContext { workspace, interrupt, .. } = surroundings;
     if surroundings.optional(tools::debian_root(workspace, interrupt)).is_some() {
         surroundings.optional(tools::unpack(workspace, "docker-registry", interrupt));
     }
-    surroundings.tests("e2e", &mut command(surroundings, "grid", TESTS_AT_ONCE)?, libtest::read)
+    surroundings.tests("e2e", &mut command(surroundings, "grid", MAX_CONCURRENT_TESTS)?, libtest::read)
 }
 
 /// Runs the tests that measure times.
-pub fn timed(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+pub fn timed(surroundings: &StepContext) -> anyhow::Result<Tally> {
     surroundings.tests("timed", &mut command(surroundings, "timed", 1)?, libtest::read)
 }
 
 /// Runs the slow and heavy tests.
-pub fn soak(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+pub fn soak(surroundings: &StepContext) -> anyhow::Result<Tally> {
     let mut soak = command(surroundings, "soak", 2)?;
     soak.env("MILLGRID_TEST_TOIL_PYTHON", python_tool(surroundings, "toil", "toil==9.6.0")?.join("python"));
     surroundings.tests("e2e", soak.envs(python::torch(surroundings)), libtest::read)
 }
 
-fn command(surroundings: &Surroundings, program: &str, threads: usize) -> anyhow::Result<Command> {
+fn command(surroundings: &StepContext, program: &str, threads: usize) -> anyhow::Result<Command> {
     let mut command = surroundings.build()?.test(DIRECTORY, program)?.command(surroundings.filter);
     let (path, uv) = (env::var_os("PATH").unwrap_or_default(), python_tool(surroundings, "uv", UV)?);
     command.arg(format!("--test-threads={threads}")).env("PATH", env::join_paths(env::split_paths(&path).chain([uv]))?);
@@ -47,7 +47,7 @@ fn command(surroundings: &Surroundings, program: &str, threads: usize) -> anyhow
 }
 
 /// Installs a package from PyPI into an environment of its own, and returns the directory of its programs.
-fn python_tool(surroundings: &Surroundings, name: &str, requirement: &str) -> anyhow::Result<PathBuf> {
+fn python_tool(surroundings: &StepContext, name: &str, requirement: &str) -> anyhow::Result<PathBuf> {
     Environment::with_requirements(surroundings.workspace, name, requirement, surroundings.interrupt)?;
     Ok(surroundings.workspace.cache(name).join("bin"))
 }

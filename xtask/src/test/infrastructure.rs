@@ -6,7 +6,7 @@ use std::{
     process::{Command, ExitCode},
 };
 
-use super::{Surroundings, Tally, pytest, schedule::both};
+use super::{StepContext, Tally, pytest, schedule::both};
 use crate::{
     process,
     python::{self, Environment},
@@ -45,12 +45,12 @@ const OPTIONS: &[&str] = &[
 ];
 
 /// Installs what the tests need below the target directory, and runs those for CI.
-pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
     pytest::run(surroundings, &mut emulator(surroundings)?, &[OPTIONS, &["-n", "3"]].concat())
 }
 
 /// Runs the tests that are marked `soak`.
-pub fn soak(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+pub fn soak(surroundings: &StepContext) -> anyhow::Result<Tally> {
     let (mut python, client) = (emulator(surroundings)?, tempfile::tempdir_in(surroundings.logs)?);
     if let Ok(builder) = builder(surroundings) {
         let package = surroundings.workspace.root.join("python");
@@ -66,7 +66,7 @@ pub fn soak(surroundings: &Surroundings) -> anyhow::Result<Tally> {
 }
 
 /// Installs what the emulated day needs, and gives this process over to it.
-pub fn day(surroundings: &Surroundings, tasks: u32) -> anyhow::Result<ExitCode> {
+pub fn day(surroundings: &StepContext, tasks: u32) -> anyhow::Result<ExitCode> {
     tools::apt(PACKAGES, surroundings.interrupt)?;
     let mut day = emulator(surroundings)?;
     day.args(["-m", "day", "--tasks", &tasks.to_string(), "--logs"]).arg(surroundings.logs);
@@ -76,8 +76,8 @@ pub fn day(surroundings: &Surroundings, tasks: u32) -> anyhow::Result<ExitCode> 
 }
 
 /// Installs the emulator's tools, and returns its Python with the variables that name them.
-fn emulator(surroundings: &Surroundings) -> anyhow::Result<Command> {
-    let Surroundings { workspace, interrupt, .. } = surroundings;
+fn emulator(surroundings: &StepContext) -> anyhow::Result<Command> {
+    let StepContext { workspace, interrupt, .. } = surroundings;
     let ((environment, terraform), (packer, builder)) = both(
         || (environment(surroundings), tools::conda(workspace, "terraform", TERRAFORM, interrupt)),
         || (tools::unpack(workspace, "packer", interrupt), builder(surroundings)),
@@ -98,7 +98,7 @@ fn emulator(surroundings: &Surroundings) -> anyhow::Result<Command> {
 }
 
 /// The root file system from which emulated machines boot.
-fn builder(Surroundings { workspace, interrupt, .. }: &Surroundings) -> anyhow::Result<PathBuf> {
+fn builder(StepContext { workspace, interrupt, .. }: &StepContext) -> anyhow::Result<PathBuf> {
     let (debian, script) =
         (tools::debian_root(workspace, interrupt)?, workspace.root.join(SOURCES).join("emulator/builder.sh"));
     tools::cached(workspace.cache("builder"), &(fs::read_to_string(&script)? + tools::DEBOOTSTRAP), |directory| {
@@ -107,7 +107,7 @@ fn builder(Surroundings { workspace, interrupt, .. }: &Surroundings) -> anyhow::
 }
 
 /// The directory of the tests' Python environment. Its 300 MB take pip minutes, and uv seconds.
-fn environment(Surroundings { workspace, interrupt, .. }: &Surroundings) -> anyhow::Result<PathBuf> {
+fn environment(StepContext { workspace, interrupt, .. }: &StepContext) -> anyhow::Result<PathBuf> {
     let [requirements, overrides] =
         ["requirements.txt", "overrides.txt"].map(|name| workspace.root.join(SOURCES).join(name));
     let recipe = fs::read_to_string(&requirements)? + &fs::read_to_string(&overrides)?;

@@ -5,13 +5,13 @@
 
 use std::process::Command;
 
-use super::{Surroundings, Tally};
+use super::{StepContext, Tally};
 use crate::{process, tidy};
 
 const RUST_VERSION: &str = env!("CARGO_PKG_RUST_VERSION");
 
 /// One check for each house rule.
-pub fn tidy(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+pub fn tidy(surroundings: &StepContext) -> anyhow::Result<Tally> {
     let count = |finding: tidy::Finding| {
         if finding.broken.is_empty() {
             return Tally::PASSED;
@@ -24,8 +24,8 @@ pub fn tidy(surroundings: &Surroundings) -> anyhow::Result<Tally> {
 }
 
 /// The sources are formatted.
-pub fn fmt(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    let Surroundings { workspace, interrupt, .. } = surroundings;
+pub fn fmt(surroundings: &StepContext) -> anyhow::Result<Tally> {
+    let StepContext { workspace, interrupt, .. } = surroundings;
     if process::output(&mut workspace.cargo(["fmt", "--version"]), interrupt).is_err() {
         return Ok(surroundings.skip("rustfmt is not installed; run `rustup component add rustfmt`"));
     }
@@ -33,7 +33,7 @@ pub fn fmt(surroundings: &Surroundings) -> anyhow::Result<Tally> {
 }
 
 /// The build, for which clippy was the compiler, has no warning.
-pub fn clippy(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+pub fn clippy(surroundings: &StepContext) -> anyhow::Result<Tally> {
     if !surroundings.workspace.is_linted {
         return Ok(surroundings.skip("clippy is not installed; run `rustup component add clippy`"));
     }
@@ -43,7 +43,7 @@ pub fn clippy(surroundings: &Surroundings) -> anyhow::Result<Tally> {
 }
 
 /// `cargo doc` has no warning, and the examples in doc comments compile.
-pub fn doc(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+pub fn doc(surroundings: &StepContext) -> anyhow::Result<Tally> {
     if !surroundings.selects("doc") {
         return Ok(Tally::EMPTY);
     }
@@ -53,7 +53,7 @@ pub fn doc(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     Ok(warnings + surroundings.tests("doc-tests", &mut examples, super::libtest::read)?)
 }
 
-fn judge(surroundings: &Surroundings, tally: Tally) -> anyhow::Result<Tally> {
+fn judge(surroundings: &StepContext, tally: Tally) -> anyhow::Result<Tally> {
     let version = process::output(Command::new("rustc").arg("--version"), surroundings.interrupt)?;
     if tally.failed == 0 || version.starts_with(&format!("rustc {RUST_VERSION}.")) {
         return Ok(tally);

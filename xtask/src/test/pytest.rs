@@ -2,10 +2,10 @@
 
 use std::process::Command;
 
-use super::{Surroundings, Tally, surroundings::Report};
+use super::{StepContext, Tally, surroundings::Report};
 
 /// Runs pytest with `python`, in its working directory, against the built programs.
-pub fn run(surroundings: &Surroundings, python: &mut Command, arguments: &[&str]) -> anyhow::Result<Tally> {
+pub fn run(surroundings: &StepContext, python: &mut Command, arguments: &[&str]) -> anyhow::Result<Tally> {
     python.args(["-m", "pytest", "-p", "no:cacheprovider", "-rfEs", "--color=no", "--durations=30"]).args(arguments);
     python.args(surroundings.filter.map(|filter| format!("-k={filter}"))).env_remove("PYTEST_ADDOPTS");
     python.env("MILLGRID_PROGRAMS", surroundings.workspace.programs());

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::Context;
 
-use super::{Surroundings, Tally, pytest};
+use super::{StepContext, Tally, pytest};
 use crate::{
     process,
     python::{Environment, INTERPRETERS},
@@ -24,7 +24,7 @@ const TORCH_PYTHON: &str = "MILLGRID_TEST_TORCH_PYTHON";
 const IN_PARALLEL: &[&str] = &["-n", "3", "--dist", "loadfile", "--max-worker-restart=0"];
 
 /// Runs mypy and pyright.
-pub fn types(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+pub fn types(surroundings: &StepContext) -> anyhow::Result<Tally> {
     let (environment, _) = install(surroundings)?;
     let (mut mypy, mut pyright) = (python(surroundings, &environment), python(surroundings, &environment));
     mypy.args(["-m", "mypy", "--cache-dir"]).arg(surroundings.workspace.cache("python/mypy"));
@@ -33,7 +33,7 @@ pub fn types(surroundings: &Surroundings) -> anyhow::Result<Tally> {
 }
 
 /// Runs the tests with the newest Python, and one call and one job with each of the others.
-pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
     let (environment, wheel) = install(surroundings)?;
     let mut total = pytest::run(surroundings, &mut python(surroundings, &environment), IN_PARALLEL)?;
     let mut version = environment.command(["-c", "import sys; print('python%d.%d' % sys.version_info[:2])"]);
@@ -47,13 +47,13 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
 }
 
 /// Runs the tests that are marked `soak`, one at a time.
-pub fn soak(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+pub fn soak(surroundings: &StepContext) -> anyhow::Result<Tally> {
     let (environment, _) = install(surroundings)?;
     pytest::run(surroundings, python(surroundings, &environment).envs(torch(surroundings)), &["-m", "soak"])
 }
 
 /// The variable that names a Python with PyTorch, apart from the environment whose packages the tests send to workers.
-pub fn torch(surroundings: &Surroundings) -> Option<(&'static str, PathBuf)> {
+pub fn torch(surroundings: &StepContext) -> Option<(&'static str, PathBuf)> {
     let install = || {
         let prefix = tools::conda(surroundings.workspace, "torch", TORCH, surroundings.interrupt);
         Some(surroundings.optional(prefix)?.join("bin/python"))
@@ -61,7 +61,7 @@ pub fn torch(surroundings: &Surroundings) -> Option<(&'static str, PathBuf)> {
     Some((TORCH_PYTHON, env::var_os(TORCH_PYTHON).map(PathBuf::from).or_else(install)?))
 }
 
-fn python(surroundings: &Surroundings, environment: &Environment) -> Command {
+fn python(surroundings: &StepContext, environment: &Environment) -> Command {
     let mut python = environment.command([]);
     python.current_dir(surroundings.workspace.root.join("python"));
     python.env("MILLGRID_PROGRAM", surroundings.workspace.program("millgrid"));
@@ -69,8 +69,8 @@ fn python(surroundings: &Surroundings, environment: &Environment) -> Command {
 }
 
 /// Builds the package's wheel and installs it with the tools of its tests. Returns the environment and the wheel.
-fn install(surroundings: &Surroundings) -> anyhow::Result<(Environment, PathBuf)> {
-    let Surroundings { workspace, interrupt, .. } = surroundings;
+fn install(surroundings: &StepContext) -> anyhow::Result<(Environment, PathBuf)> {
+    let StepContext { workspace, interrupt, .. } = surroundings;
     let directory = environment_directory(surroundings, "python")?;
     let (environment, wheels) = (Environment::open(&directory, interrupt)?, directory.join("wheel"));
     let mut build = environment.pip(["wheel", "--no-deps", "--wheel-dir"]);
@@ -81,7 +81,7 @@ fn install(surroundings: &Surroundings) -> anyhow::Result<(Environment, PathBuf)
 }
 
 /// Tries the wheel with another interpreter, and nothing but the package's own dependencies.
-fn smoke(surroundings: &Surroundings, name: &str, wheel: &Path) -> anyhow::Result<Tally> {
+fn smoke(surroundings: &StepContext, name: &str, wheel: &Path) -> anyhow::Result<Tally> {
     let directory = environment_directory(surroundings, name)?;
     let Ok(Some(environment)) = Environment::of(&directory, name, surroundings.interrupt) else {
         return Ok(
@@ -93,6 +93,6 @@ fn smoke(surroundings: &Surroundings, name: &str, wheel: &Path) -> anyhow::Resul
 }
 
 /// A directory that is emptied when `pyproject.toml` changes, so that a dependency that was dropped is really gone.
-fn environment_directory(surroundings: &Surroundings, name: &str) -> anyhow::Result<PathBuf> {
+fn environment_directory(surroundings: &StepContext, name: &str) -> anyhow::Result<PathBuf> {
     tools::cached(surroundings.workspace.cache(name), include_str!("../../../python/pyproject.toml"), |_| Ok(()))
 }

@@ -4,25 +4,25 @@ use std::{fs, process::Command};
 
 use anyhow::ensure;
 
-use super::{Surroundings, Tally};
+use super::{StepContext, Tally};
 use crate::{package, process};
 
 /// The glibc of Ubuntu 22.04 and Debian 12. Programs that are built there must run on Amazon Linux 2023.
 const PORTABLE_BUILDERS: [&str; 2] = ["glibc 2.35", "glibc 2.36"];
 
 /// Checks a release without its bill of materials, whose tool takes minutes to compile.
-pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
     check(surroundings, false)
 }
 
 /// Checks a whole release.
-pub fn soak(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+pub fn soak(surroundings: &StepContext) -> anyhow::Result<Tally> {
     if surroundings.selects("release") { check(surroundings, true) } else { Ok(Tally::EMPTY) }
 }
 
 /// One check each for the sums, the bill of materials and glibc, and one for each archive: its programs run, and it has their manual.
-fn check(surroundings: &Surroundings, with_bill: bool) -> anyhow::Result<Tally> {
-    let Surroundings { workspace, interrupt, .. } = surroundings;
+fn check(surroundings: &StepContext, with_bill: bool) -> anyhow::Result<Tally> {
+    let StepContext { workspace, interrupt, .. } = surroundings;
     let folder = tempfile::tempdir_in(surroundings.logs)?;
     let release = package::make(workspace, interrupt, folder.path(), with_bill)?;
     let call = |program: &str, arguments: &[&str]| {

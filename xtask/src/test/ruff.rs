@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use super::{Surroundings, Tally};
+use super::{StepContext, Tally};
 use crate::{
     process::{self, Interrupt},
     python::Environment,
@@ -15,8 +15,8 @@ const TOOLS: &str = "ruff==0.17.5\nmypy==2.4.1";
 const PACKAGE: [&str; 3] = ["python/src", "python/tests", "python/bench"];
 
 /// Runs `ruff check` and `ruff format --check`, and mypy on the scripts outside the Python package.
-pub(super) fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    let Surroundings { workspace, interrupt, .. } = surroundings;
+pub(super) fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
+    let StepContext { workspace, interrupt, .. } = surroundings;
     let environment = environment(workspace, interrupt)?;
     let python = |arguments: &str| {
         let mut command = environment.command(["-m"]);

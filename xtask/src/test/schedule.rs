@@ -5,7 +5,7 @@ use std::{fs, process::ExitCode, sync::Mutex, thread, time::Instant};
 use anyhow::Context;
 
 use super::{
-    Surroundings, Tally,
+    StepContext, Tally,
     build::Build,
     seconds,
     steps::{Lane, Step},
@@ -25,18 +25,16 @@ pub fn run(
 ) -> anyhow::Result<ExitCode> {
     let (start, logs) = (Instant::now(), workspace.cache("logs").join(command));
     fs::create_dir_all(&logs).with_context(|| format!("can't create {}", logs.display()))?;
-    let surroundings = Surroundings { workspace, interrupt, step: "build", logs: &logs, filter, build: None };
+    let surroundings = StepContext { workspace, interrupt, step: "build", logs: &logs, filter, build: None };
     let run_lane = |lane: Lane, build: Option<&Build>| -> Vec<(&str, Tally)> {
         let steps = steps.iter().filter(|step| step.lane == lane && interrupt.check().is_ok());
-        steps
-            .map(|step| (step.name, run_step(step, &Surroundings { step: step.name, build, ..surroundings })))
-            .collect()
+        steps.map(|step| (step.name, run_step(step, &StepContext { step: step.name, build, ..surroundings }))).collect()
     };
 
     let sources = || {
         let results = run_lane(Lane::Sources, None);
         let packages: Vec<_> = steps.iter().flat_map(|step| step.packages).copied().collect();
-        Surroundings { step: "tools", ..surroundings }.optional(tools::apt(&packages, interrupt));
+        StepContext { step: "tools", ..surroundings }.optional(tools::apt(&packages, interrupt));
         results
     };
     let needs_build = steps.iter().any(|step| step.lane != Lane::Sources);
@@ -74,7 +72,7 @@ pub fn run(
     Ok(if total.failed == 0 && total.passed > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn run_step(step: &Step, surroundings: &Surroundings) -> Tally {
+fn run_step(step: &Step, surroundings: &StepContext) -> Tally {
     surroundings.say("started");
     let start = Instant::now();
     let tally = match (step.run)(surroundings) {

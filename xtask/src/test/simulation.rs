@@ -4,7 +4,7 @@ use std::{fs, process::Command};
 
 use anyhow::{Context, ensure};
 
-use super::{Surroundings, Tally, schedule::two_at_a_time};
+use super::{StepContext, Tally, schedule::two_at_a_time};
 use crate::{
     process::{self, Interrupt},
     workspace::Workspace,
@@ -94,7 +94,7 @@ impl Simulator<'_> {
 }
 
 /// Checks the invariants, that a seed repeats, and that some planted bugs are found.
-pub(super) fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+pub(super) fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
     let mut tally = check(surroundings, "random seeds", |simulator| {
         let figures = simulator.run(&["--minutes", MINUTES], 0)?;
         for name in EXERCISED {
@@ -109,17 +109,17 @@ pub(super) fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
 }
 
 /// Plays the scenarios at full length, and checks that every planted bug is found: a simulator that misses one proves nothing.
-pub(super) fn soak(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+pub(super) fn soak(surroundings: &StepContext) -> anyhow::Result<Tally> {
     let plants = Simulator { workspace: surroundings.workspace, interrupt: surroundings.interrupt }.plants()?;
     let tally = two_at_a_time(plants.iter(), |plant| Ok(find(surroundings, plant)))?;
     Ok(tally + two_at_a_time(SCENARIOS.into_iter(), |(name, _, length)| Ok(play(surroundings, name, length)))?)
 }
 
-fn play(surroundings: &Surroundings, name: &str, [flag, count]: [&str; 2]) -> Tally {
+fn play(surroundings: &StepContext, name: &str, [flag, count]: [&str; 2]) -> Tally {
     check(surroundings, &format!("scenario {name}"), |simulator| holds(simulator, &["--scenario", name, flag, count]))
 }
 
-fn find(surroundings: &Surroundings, plant: &str) -> Tally {
+fn find(surroundings: &StepContext, plant: &str) -> Tally {
     check(surroundings, &format!("planted {plant}"), |simulator| Ok(format!("breaks {}", simulator.find(plant)?)))
 }
 
@@ -127,7 +127,7 @@ fn holds(simulator: &Simulator, arguments: &[&str]) -> anyhow::Result<String> {
     simulator.run(arguments, 0).map(|_| "holds".to_owned())
 }
 
-fn check(surroundings: &Surroundings, name: &str, run: impl FnOnce(&Simulator) -> anyhow::Result<String>) -> Tally {
+fn check(surroundings: &StepContext, name: &str, run: impl FnOnce(&Simulator) -> anyhow::Result<String>) -> Tally {
     if !surroundings.selects(name) {
         return Tally::EMPTY;
     }

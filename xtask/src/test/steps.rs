@@ -1,8 +1,8 @@
 //! The steps of `cargo xtask test` and `cargo xtask soak`. `CONTRIBUTING.md` describes each.
 
 use super::{
-    Surroundings, Tally, cgroup2, compat, deny, docs, e2e, infrastructure, lints, python, release, ruff, simulation,
-    ui, units,
+    StepContext, Tally, cgroup2, compat, deny, docs, e2e, infrastructure, lints, python, release, ruff, simulation, ui,
+    units,
 };
 
 /// A step.
@@ -12,7 +12,7 @@ pub struct Step {
     /// When the step runs.
     pub lane: Lane,
     /// Runs the step. An error counts as a failure.
-    pub run: fn(&Surroundings) -> anyhow::Result<Tally>,
+    pub run: fn(&StepContext) -> anyhow::Result<Tally>,
     /// Whether the step has named tests, which a filter can select.
     pub takes_filter: bool,
     /// Programs and their Debian packages, which are installed beside the build. A test that lacks one skips itself.
@@ -78,10 +78,10 @@ pub const SOAK: &[Step] = &[
     tests("doc", Lane::Background, lints::doc),
 ];
 
-const fn checks(name: &'static str, lane: Lane, run: fn(&Surroundings) -> anyhow::Result<Tally>) -> Step {
+const fn checks(name: &'static str, lane: Lane, run: fn(&StepContext) -> anyhow::Result<Tally>) -> Step {
     Step { name, lane, run, takes_filter: false, packages: &[] }
 }
 
-const fn tests(name: &'static str, lane: Lane, run: fn(&Surroundings) -> anyhow::Result<Tally>) -> Step {
+const fn tests(name: &'static str, lane: Lane, run: fn(&StepContext) -> anyhow::Result<Tally>) -> Step {
     Step { name, lane, run, takes_filter: true, packages: &[] }
 }

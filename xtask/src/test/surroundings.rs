@@ -25,7 +25,7 @@ const MAX_LINES: usize = 400;
 
 /// The context of a step.
 #[derive(Clone, Copy)]
-pub struct Surroundings<'a> {
+pub struct StepContext<'a> {
     /// The repository.
     pub workspace: &'a Workspace,
     /// Whether to stop.
@@ -50,7 +50,7 @@ pub struct Report {
     pub rest: String,
 }
 
-impl Surroundings<'_> {
+impl StepContext<'_> {
     /// Prints each line after the step's name, since steps run side by side.
     pub fn say(&self, text: impl Display) {
         let lines: String = format!("{text:#}").lines().map(|line| format!("{:>14}  {line}\n", self.step)).collect();
@@ -176,7 +176,7 @@ mod tests {
         ] {
             workspace.is_ci = is_ci;
             let (workspace, interrupt, logs) = (&workspace, &interrupt, logs.path());
-            let surroundings = Surroundings { workspace, interrupt, step: "test", logs, filter, build: None };
+            let surroundings = StepContext { workspace, interrupt, step: "test", logs, filter, build: None };
             let tally = surroundings.tests("script", Command::new("sh").args(["-c", &script]), libtest::read)?;
             assert_eq!(tally, expected, "{script}");
         }

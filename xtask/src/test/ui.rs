@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, ffi::OsString, fs, path::Path};
 use anyhow::Context;
 use serde_json::Value;
 
-use super::{Surroundings, Tally, surroundings::Report};
+use super::{StepContext, Tally, surroundings::Report};
 use crate::{
     process, tools,
     ui::{self, npm},
@@ -15,8 +15,8 @@ use crate::{
 pub const PACKAGES: &[(&str, &str)] = &[("chromium", "chromium")];
 
 /// Runs the tests in Chromium.
-pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    let Surroundings { workspace, interrupt, logs, filter, .. } = surroundings;
+pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
+    let StepContext { workspace, interrupt, logs, filter, .. } = surroundings;
     if let Err(error) = ui::check_node(interrupt).and_then(|()| tools::apt(PACKAGES, interrupt)) {
         return Ok(surroundings.skip(error));
     }
@@ -39,7 +39,7 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
 }
 
 /// Checks the page's committed build, its types and its lints.
-pub fn check_sources(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+pub fn check_sources(surroundings: &StepContext) -> anyhow::Result<Tally> {
     if let Err(error) = ui::check_node(surroundings.interrupt) {
         return Ok(surroundings.skip(error));
     }
@@ -53,8 +53,8 @@ pub fn check_sources(surroundings: &Surroundings) -> anyhow::Result<Tally> {
 }
 
 /// A fresh build equals the committed one, byte for byte.
-fn check_build(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    let Surroundings { workspace, interrupt, logs, .. } = surroundings;
+fn check_build(surroundings: &StepContext) -> anyhow::Result<Tally> {
+    let StepContext { workspace, interrupt, logs, .. } = surroundings;
     let fresh = tempfile::tempdir_in(logs)?;
     process::output(npm(workspace, &["run", "build", "--", "--outDir"]).arg(fresh.path()), interrupt)?;
     if files(fresh.path())? == files(&workspace.root.join(ui::DIST))? {

@@ -2,7 +2,7 @@
 
 use std::env;
 
-use super::{Surroundings, Tally, build::TestProgram, e2e, libtest, schedule::two_at_a_time};
+use super::{StepContext, Tally, build::TestProgram, e2e, libtest, schedule::two_at_a_time};
 
 /// The crates whose integration tests start processes or servers.
 const WITH_PROCESSES: [&str; 7] =
@@ -13,17 +13,17 @@ const WITH_PROCESSES: [&str; 7] =
 const RANDOM: [&str; 4] = ["model", "group", "forecasts", "moments"];
 
 /// Runs the unit tests and the transcripts: all programs that no other step runs.
-pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
     run_programs(surroundings, |test| !starts_processes(test) && !is_random(test) && !e2e::runs(test))
 }
 
 /// Runs the tests that start one real program or server.
-pub fn integration(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+pub fn integration(surroundings: &StepContext) -> anyhow::Result<Tally> {
     run_programs(surroundings, starts_processes)
 }
 
 /// Runs the long searches through random cases.
-pub fn random(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+pub fn random(surroundings: &StepContext) -> anyhow::Result<Tally> {
     run_programs(surroundings, is_random)
 }
 
@@ -35,7 +35,7 @@ fn starts_processes(test: &TestProgram) -> bool {
     test.is_integration && WITH_PROCESSES.iter().any(|directory| test.directory.ends_with(directory))
 }
 
-fn run_programs(surroundings: &Surroundings, is_chosen: fn(&TestProgram) -> bool) -> anyhow::Result<Tally> {
+fn run_programs(surroundings: &StepContext, is_chosen: fn(&TestProgram) -> bool) -> anyhow::Result<Tally> {
     two_at_a_time(surroundings.build()?.tests.iter().filter(|test| is_chosen(test)), |test| {
         let mut command = test.command(surroundings.filter);
         // This test needs the virtual machine of the step `cgroup2`, which runs it.
@@ -44,7 +44,7 @@ fn run_programs(surroundings: &Surroundings, is_chosen: fn(&TestProgram) -> bool
         command.env("PROPTEST_RNG_SEED", env::var_os("PROPTEST_RNG_SEED").unwrap_or_else(|| "20261122".into()));
         // A library or a program needn't have tests of its own, and a filter allows an empty run.
         let filter = surroundings.filter.or((!test.is_integration).then_some(""));
-        Surroundings { filter, ..*surroundings }.tests(
+        StepContext { filter, ..*surroundings }.tests(
             &test.path.file_name().unwrap_or_default().to_string_lossy(),
             &mut command,
             libtest::read,

@@ -1,10 +1,10 @@
 //! Programs and tests share the crates that they build on.
 
-use super::Broken;
+use super::Violation;
 use crate::workspace::Workspace;
 
 /// Crates whose features are others for tests than for programs: they, and whatever builds on them, are compiled twice.
-pub fn unshared(workspace: &Workspace) -> anyhow::Result<Vec<Broken>> {
+pub fn unshared(workspace: &Workspace) -> anyhow::Result<Vec<Violation>> {
     let of = |edges: &str| {
         let format = ["--prefix", "none", "--format", "{p} {f}"];
         let tree = workspace.output(&[&["tree", "--locked", "--workspace", "--edges", edges][..], &format].concat())?;
@@ -20,7 +20,7 @@ pub fn unshared(workspace: &Workspace) -> anyhow::Result<Vec<Broken>> {
     // A crate that only tests need is compiled once.
     let gone = programs.difference(&tests);
     Ok(gone
-        .map(|line| Broken {
+        .map(|line| Violation {
             place: name(line),
             problem: "a dependency of tests gives it other features; ask for that one in `tests/fuzz/Cargo.toml`, too"
                 .to_owned(),

@@ -1,41 +1,41 @@
 //! Rules about files as a whole.
 
-use super::{Broken, Source};
+use super::{Source, Violation};
 
 /// A longer file must be split.
-const MOST_LINES: usize = 800;
+const MAX_LINES: usize = 800;
 
 /// Files that may be longer, each with its reason.
-const LONG: [(&str, &str); 0] = [];
+const LONG_FILES: [(&str, &str); 0] = [];
 
 /// The commands that a newcomer must find in the README.
 const COMMANDS: [&str; 5] =
     ["cargo xtask demo", "cargo xtask test", "cargo xtask install", "millgrid dev", "millgrid submit"];
 
-/// Source files with more than `MOST_LINES` lines.
-pub fn long(sources: &[Source]) -> Vec<Broken> {
+/// Source files with more than `MAX_LINES` lines.
+pub fn long(sources: &[Source]) -> Vec<Violation> {
     let code =
         |source: &&Source| [".rs", ".py", ".proto", ".ts", ".tsx"].iter().any(|ending| source.path.ends_with(ending));
-    let excused = |source: &Source| LONG.iter().any(|(path, _)| *path == source.path);
+    let excused = |source: &Source| LONG_FILES.iter().any(|(path, _)| *path == source.path);
     let too_long = sources.iter().filter(code).filter(|source| !excused(source)).filter_map(|source| {
         let lines = source.text.lines().count();
-        let problem = format!("{lines} lines, at most {MOST_LINES}: find the seam");
-        (lines > MOST_LINES).then(|| Broken { place: source.path.clone(), problem })
+        let problem = format!("{lines} lines, at most {MAX_LINES}: find the seam");
+        (lines > MAX_LINES).then(|| Violation { place: source.path.clone(), problem })
     });
     too_long.collect()
 }
 
 /// Commands that the README doesn't tell.
-pub fn readme(sources: &[Source]) -> Vec<Broken> {
+pub fn readme(sources: &[Source]) -> Vec<Violation> {
     let text = sources.iter().find(|source| source.path == "README.md").map_or("", |source| &source.text);
     let missing = COMMANDS.into_iter().filter(|command| !text.contains(command));
     missing
-        .map(|command| Broken { place: "README.md".to_owned(), problem: format!("it doesn't name `{command}`") })
+        .map(|command| Violation { place: "README.md".to_owned(), problem: format!("it doesn't name `{command}`") })
         .collect()
 }
 
 /// Blanks that nobody sees but every diff shows.
-pub fn blanks(sources: &[Source]) -> Vec<Broken> {
+pub fn blanks(sources: &[Source]) -> Vec<Violation> {
     let mut broken = Vec::new();
     for source in sources {
         // Two blanks at the end of a line mean something in Markdown.
@@ -43,10 +43,10 @@ pub fn blanks(sources: &[Source]) -> Vec<Broken> {
         let blank = |line: &str| checked && line.trim_end() != line;
         if let Some(index) = source.text.lines().position(blank) {
             let place = format!("{}:{}", source.path, index + 1);
-            broken.push(Broken { place, problem: "blanks at the end".to_owned() });
+            broken.push(Violation { place, problem: "blanks at the end".to_owned() });
         }
         if !source.text.is_empty() && !source.text.ends_with('\n') {
-            broken.push(Broken { place: source.path.clone(), problem: "no newline at the end".to_owned() });
+            broken.push(Violation { place: source.path.clone(), problem: "no newline at the end".to_owned() });
         }
     }
     broken
@@ -62,10 +62,10 @@ mod tests {
 
     #[test]
     fn a_long_file_is_found() {
-        assert!(long(&source("a.rs", &"\n".repeat(MOST_LINES))).is_empty());
-        assert_eq!(long(&source("a.rs", &"\n".repeat(MOST_LINES + 1))).len(), 1);
-        assert_eq!(long(&source("a.py", &"\n".repeat(MOST_LINES + 1))).len(), 1);
-        assert!(long(&source("a.md", &"\n".repeat(MOST_LINES + 1))).is_empty());
+        assert!(long(&source("a.rs", &"\n".repeat(MAX_LINES))).is_empty());
+        assert_eq!(long(&source("a.rs", &"\n".repeat(MAX_LINES + 1))).len(), 1);
+        assert_eq!(long(&source("a.py", &"\n".repeat(MAX_LINES + 1))).len(), 1);
+        assert!(long(&source("a.md", &"\n".repeat(MAX_LINES + 1))).is_empty());
     }
 
     #[test]

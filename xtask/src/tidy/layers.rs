@@ -1,6 +1,6 @@
 //! The allowed dependencies between crates: the table of the architecture, as a test.
 
-use super::Broken;
+use super::Violation;
 use crate::workspace::{Dependency, Kind, Package};
 
 /// Small crates without I/O, which every pure crate may use.
@@ -16,11 +16,11 @@ struct Layer {
     package: &'static str,
     /// Crates of this repository that it may import.
     members: &'static [&'static str],
-    others: Others,
+    others: ExternalCrates,
 }
 
 /// Crates from elsewhere.
-enum Others {
+enum ExternalCrates {
     /// Only the crates of `PURE` and these are allowed.
     Pure(&'static [&'static str]),
     /// All crates but these are allowed.
@@ -28,19 +28,19 @@ enum Others {
 }
 
 const LAYERS: [Layer; 24] = [
-    Layer { package: "proto", members: &[], others: Others::Pure(&["tonic"]) },
-    Layer { package: "scheduler", members: &["proto"], others: Others::Pure(&[]) },
-    Layer { package: "replication", members: &["proto"], others: Others::Pure(&["raft", "slog", "rustix"]) },
+    Layer { package: "proto", members: &[], others: ExternalCrates::Pure(&["tonic"]) },
+    Layer { package: "scheduler", members: &["proto"], others: ExternalCrates::Pure(&[]) },
+    Layer { package: "replication", members: &["proto"], others: ExternalCrates::Pure(&["raft", "slog", "rustix"]) },
     // The calendar reads only the time zone database that is compiled in.
     Layer {
         package: "coordinator-core",
         members: &["proto", "scheduler", "replication"],
-        others: Others::Pure(&["croner", "jiff"]),
+        others: ExternalCrates::Pure(&["croner", "jiff"]),
     },
     Layer {
         package: "coordinator-auth",
         members: &["proto", "scheduler"],
-        others: Others::Not(&["tokio", "tonic", "hyper", "aws-config"]),
+        others: ExternalCrates::Not(&["tokio", "tonic", "hyper", "aws-config"]),
     },
     Layer {
         package: "coordinator",
@@ -55,10 +55,10 @@ const LAYERS: [Layer; 24] = [
             "millgrid-aws",
             "log-format",
         ],
-        others: Others::Not(&[]),
+        others: ExternalCrates::Not(&[]),
     },
-    Layer { package: "worker-core", members: &["proto"], others: Others::Pure(&["globset"]) },
-    Layer { package: "worker-keeper", members: &["worker-core"], others: Others::Not(&OUTSIDE) },
+    Layer { package: "worker-core", members: &["proto"], others: ExternalCrates::Pure(&["globset"]) },
+    Layer { package: "worker-keeper", members: &["worker-core"], others: ExternalCrates::Not(&OUTSIDE) },
     // Staging is tested against the S3 endpoint of `dev`.
     Layer {
         package: "worker-agent",
@@ -73,32 +73,36 @@ const LAYERS: [Layer; 24] = [
             "log-format",
             "dev-s3",
         ],
-        others: Others::Not(&["raft"]),
+        others: ExternalCrates::Not(&["raft"]),
     },
-    Layer { package: "client", members: &["proto"], others: Others::Not(&["raft", "aws-config", "aws-sdk-s3"]) },
-    Layer { package: "millgrid-aws", members: &[], others: Others::Not(&["raft", "tonic"]) },
-    Layer { package: "millgrid-http", members: &[], others: Others::Not(&["raft", "tonic"]) },
-    Layer { package: "millgrid-config", members: &[], others: Others::Not(&OUTSIDE) },
-    Layer { package: "log-format", members: &["proto"], others: Others::Pure(&["serde", "serde_json"]) },
+    Layer {
+        package: "client",
+        members: &["proto"],
+        others: ExternalCrates::Not(&["raft", "aws-config", "aws-sdk-s3"]),
+    },
+    Layer { package: "millgrid-aws", members: &[], others: ExternalCrates::Not(&["raft", "tonic"]) },
+    Layer { package: "millgrid-http", members: &[], others: ExternalCrates::Not(&["raft", "tonic"]) },
+    Layer { package: "millgrid-config", members: &[], others: ExternalCrates::Not(&OUTSIDE) },
+    Layer { package: "log-format", members: &["proto"], others: ExternalCrates::Pure(&["serde", "serde_json"]) },
     Layer {
         package: "cli",
         members: &["proto", "client", "millgrid-http", "pool-sim", "millgrid-aws", "millgrid-config", "dev-s3"],
-        others: Others::Not(&["raft"]),
+        others: ExternalCrates::Not(&["raft"]),
     },
-    Layer { package: "dev-s3", members: &[], others: Others::Not(&["raft", "tonic"]) },
+    Layer { package: "dev-s3", members: &[], others: ExternalCrates::Not(&["raft", "tonic"]) },
     Layer {
         package: "simulation",
         members: &["proto", "scheduler", "replication", "coordinator-core", "worker-core"],
-        others: Others::Pure(&["clap"]),
+        others: ExternalCrates::Pure(&["clap"]),
     },
     Layer {
         package: "pool-sim",
         members: &["proto", "scheduler", "coordinator-core"],
-        others: Others::Pure(&["csv", "clap"]),
+        others: ExternalCrates::Pure(&["csv", "clap"]),
     },
     // These crates drive the programs from outside and must not know what is inside; attacks speak to them as clients
     // and workers can.
-    Layer { package: "e2e", members: &["client", "proto"], others: Others::Not(&["tokio", "tonic", "raft"]) },
+    Layer { package: "e2e", members: &["client", "proto"], others: ExternalCrates::Not(&["tokio", "tonic", "raft"]) },
     Layer {
         package: "fuzz",
         members: &[
@@ -110,36 +114,36 @@ const LAYERS: [Layer; 24] = [
             "worker-core",
             "worker-keeper",
         ],
-        others: Others::Not(&OUTSIDE),
+        others: ExternalCrates::Not(&OUTSIDE),
     },
     // The bench's load program speaks to the grid as clients and workers do.
     Layer {
         package: "bench",
         members: &["client", "coordinator-core", "e2e", "proto", "scheduler"],
-        others: Others::Not(&["raft"]),
+        others: ExternalCrates::Not(&["raft"]),
     },
-    Layer { package: "proof", members: &["client", "e2e", "proto"], others: Others::Not(&["raft"]) },
+    Layer { package: "proof", members: &["client", "e2e", "proto"], others: ExternalCrates::Not(&["raft"]) },
     // This crate's tests run the other programs with what it wrote.
     Layer {
         package: "machine",
         members: &["e2e", "millgrid-config", "millgrid-http", "millgrid-aws"],
-        others: Others::Not(&["raft", "tonic"]),
+        others: ExternalCrates::Not(&["raft", "tonic"]),
     },
-    Layer { package: "xtask", members: &[], others: Others::Not(&["tokio", "tonic", "raft"]) },
+    Layer { package: "xtask", members: &[], others: ExternalCrates::Not(&["tokio", "tonic", "raft"]) },
 ];
 
 /// Every dependency that its layer forbids, and every crate without a layer.
-pub fn check(packages: &[Package]) -> Vec<Broken> {
+pub fn check(packages: &[Package]) -> Vec<Violation> {
     let members: Vec<&str> = packages.iter().map(|package| package.name.as_str()).collect();
     let mut broken = Vec::new();
     for package in packages {
         let Some(layer) = LAYERS.iter().find(|layer| layer.package == package.name) else {
-            broken.push(Broken { place: package.name.clone(), problem: "it has no layer".to_owned() });
+            broken.push(Violation { place: package.name.clone(), problem: "it has no layer".to_owned() });
             continue;
         };
         for dependency in &package.dependencies {
             if let Some(problem) = layer.refuses(dependency, &members) {
-                broken.push(Broken { place: package.name.clone(), problem });
+                broken.push(Violation { place: package.name.clone(), problem });
             }
         }
     }
@@ -164,8 +168,8 @@ impl Layer {
             return None;
         }
         let allowed = match self.others {
-            Others::Pure(more) => PURE.contains(&name) || more.contains(&name),
-            Others::Not(forbidden) => !forbidden.contains(&name),
+            ExternalCrates::Pure(more) => PURE.contains(&name) || more.contains(&name),
+            ExternalCrates::Not(forbidden) => !forbidden.contains(&name),
         };
         if !allowed {
             return Some(format!("it may not import `{name}`"));
@@ -175,7 +179,7 @@ impl Layer {
     }
 
     fn pure(&self) -> bool {
-        matches!(self.others, Others::Pure(_))
+        matches!(self.others, ExternalCrates::Pure(_))
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Broken, Source};
+use super::{Source, Violation};
 
 const CORE: &str = "coordinator/core/src/";
 const CLI: &str = "cli/src/";
@@ -55,7 +55,7 @@ struct Module<'a> {
 }
 
 /// The files in an import cycle. Only a file and one of its own submodules may import each other.
-pub fn circles(sources: &[Source]) -> Vec<Broken> {
+pub fn circles(sources: &[Source]) -> Vec<Violation> {
     let modules = modules(sources, CORE);
     let reached: BTreeMap<&Name, BTreeSet<Name>> = modules.keys().map(|name| (name, reach(&modules, name))).collect();
     let mut broken = Vec::new();
@@ -63,21 +63,21 @@ pub fn circles(sources: &[Source]) -> Vec<Broken> {
         let circle: Vec<&Name> = reached[&name].iter().filter(|other| reached[other].contains(name)).collect();
         if circle.len() > 2 || (circle.len() == 2 && !circle[1].starts_with(circle[0])) {
             let problem = "it imports others in a circle: pass in what it needs, or return what is to be done";
-            broken.push(Broken { place: module.path.to_owned(), problem: problem.to_owned() });
+            broken.push(Violation { place: module.path.to_owned(), problem: problem.to_owned() });
         }
     }
     broken
 }
 
 /// The files of the CLI that belong to no layer, or import from a layer that is not below theirs. Tests may.
-pub fn cli_layers(sources: &[Source]) -> Vec<Broken> {
+pub fn cli_layers(sources: &[Source]) -> Vec<Violation> {
     let modules = modules(sources, CLI);
     // `lib.rs` has the parser and the runtime, which the commands share.
     let directory = |name: &Name| name.first().map_or("commands".to_owned(), ToString::to_string);
     let layer = |name: &Name| CLI_LAYERS.iter().position(|layer| layer.contains(&directory(name).as_str()));
     let mut broken = Vec::new();
     for (name, module) in modules.iter().filter(|(name, _)| !name.is_empty() && !name.contains(&"tests")) {
-        let mut report = |problem: String| broken.push(Broken { place: module.path.to_owned(), problem });
+        let mut report = |problem: String| broken.push(Violation { place: module.path.to_owned(), problem });
         if layer(name).is_none() {
             report("it belongs to no layer: move it into one of the CLI's directories".to_owned());
         }
@@ -91,11 +91,11 @@ pub fn cli_layers(sources: &[Source]) -> Vec<Broken> {
 }
 
 /// The two ways to a field of another file: a public field, and a submodule, from which Rust hides nothing.
-pub fn fields(sources: &[Source]) -> Vec<Broken> {
+pub fn fields(sources: &[Source]) -> Vec<Violation> {
     let modules = modules(sources, CORE);
     let mut broken = Vec::new();
     for (name, module) in &modules {
-        let mut report = |problem: String| broken.push(Broken { place: module.path.to_owned(), problem });
+        let mut report = |problem: String| broken.push(Violation { place: module.path.to_owned(), problem });
         for item in module.tokens.split(|token| *token == "struct").skip(1) {
             if has_public_field(item) && !RECORDS.contains(&item[0]) {
                 report(format!("`{}` has a public field: give it a method, or list it as a record", item[0]));
@@ -211,11 +211,11 @@ fn reach<'a>(modules: &BTreeMap<Name<'a>, Module<'a>>, from: &[&'a str]) -> BTre
 mod tests {
     use super::*;
 
-    fn check(rule: fn(&[Source]) -> Vec<Broken>, files: &[(&str, &str)], expected: &[&str]) {
+    fn check(rule: fn(&[Source]) -> Vec<Violation>, files: &[(&str, &str)], expected: &[&str]) {
         check_in(CORE, rule, files, expected);
     }
 
-    fn check_in(folder: &str, rule: fn(&[Source]) -> Vec<Broken>, files: &[(&str, &str)], expected: &[&str]) {
+    fn check_in(folder: &str, rule: fn(&[Source]) -> Vec<Violation>, files: &[(&str, &str)], expected: &[&str]) {
         let path = |name: &str| format!("{folder}{name}.rs");
         let sources: Vec<Source> =
             files.iter().map(|&(name, text)| Source { path: path(name), text: text.to_owned() }).collect();

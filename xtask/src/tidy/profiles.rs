@@ -3,13 +3,13 @@
 use anyhow::Context;
 use toml::{Table, Value};
 
-use super::{Broken, Source};
+use super::{Source, Violation};
 
 /// The files that can configure a profile or the compiler's flags.
 const FILES: [&str; 2] = ["Cargo.toml", ".cargo/config.toml"];
 
 /// The settings through which `cargo xtask package` could ship an unoptimised crate.
-pub fn unoptimised(sources: &[Source]) -> anyhow::Result<Vec<Broken>> {
+pub fn unoptimised(sources: &[Source]) -> anyhow::Result<Vec<Violation>> {
     let mut broken = Vec::new();
     for source in sources.iter().filter(|source| FILES.contains(&source.path.as_str())) {
         let table: Table = source.text.parse().with_context(|| format!("can't parse {}", source.path))?;
@@ -20,7 +20,7 @@ pub fn unoptimised(sources: &[Source]) -> anyhow::Result<Vec<Broken>> {
             (has_rustflags(&table), "`rustflags` would override the release profile"),
         ];
         for (_, problem) in problems.into_iter().filter(|(found, _)| *found) {
-            broken.push(Broken { place: source.path.clone(), problem: problem.to_owned() });
+            broken.push(Violation { place: source.path.clone(), problem: problem.to_owned() });
         }
     }
     Ok(broken)

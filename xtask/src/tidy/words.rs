@@ -1,6 +1,6 @@
 //! Words that must not stand in some sources.
 
-use super::{Broken, Source};
+use super::{Source, Violation};
 
 /// Folders of crates that must give the same result for the same input, on every machine, in every run.
 const PURE: [Pure; 6] = [
@@ -74,7 +74,7 @@ pub fn directories() -> impl Iterator<Item = &'static str> {
 }
 
 /// The uses of forbidden words in pure crates.
-pub fn impure(sources: &[Source]) -> Vec<Broken> {
+pub fn impure(sources: &[Source]) -> Vec<Violation> {
     let mut broken = Vec::new();
     for source in sources.iter().filter(|source| source.path.ends_with(".rs") && !source.path.ends_with("/tests.rs")) {
         let Some(pure) = PURE.iter().find(|pure| source.path.starts_with(pure.folder)) else { continue };
@@ -82,7 +82,7 @@ pub fn impure(sources: &[Source]) -> Vec<Broken> {
         for (number, line) in product_lines(&source.text) {
             let mut report = |word: &str, why: &str| {
                 let place = format!("{}:{number}", source.path);
-                broken.push(Broken { place, problem: format!("`{word}` in a pure crate: {why}") });
+                broken.push(Violation { place, problem: format!("`{word}` in a pure crate: {why}") });
             };
             if !is_in(pure.files) {
                 for (word, why) in
@@ -105,7 +105,7 @@ pub fn impure(sources: &[Source]) -> Vec<Broken> {
 const HELPER_PROCESS: &str = concat!("#[ig", "nore = \"helper process\"]");
 
 /// Notes to oneself and tests that don't run.
-pub fn unfinished(sources: &[Source]) -> Vec<Broken> {
+pub fn unfinished(sources: &[Source]) -> Vec<Violation> {
     // The words are written in two halves, since this file is checked as well.
     let words = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("X", "XX"), concat!("#[ig", "nore")];
     let mut broken = Vec::new();
@@ -116,7 +116,7 @@ pub fn unfinished(sources: &[Source]) -> Vec<Broken> {
             }
             for word in words.into_iter().filter(|word| has_word(line, word)) {
                 let place = format!("{}:{}", source.path, index + 1);
-                broken.push(Broken { place, problem: format!("`{word}` is left") });
+                broken.push(Violation { place, problem: format!("`{word}` is left") });
             }
         }
     }

@@ -26,7 +26,7 @@ use crate::{
 /// The size of one read from an object.
 const CHUNK_BYTES: usize = 256 << 10;
 /// The most chunks of a body that may wait for the disk.
-const WAITING: usize = 8;
+const MAX_QUEUED_CHUNKS: usize = 8;
 
 /// The checksums that a caller declares for a body, in headers or in trailers.
 pub struct Expected {
@@ -102,7 +102,7 @@ pub async fn receive(
     always: Option<&str>,
 ) -> S3Result<Spool> {
     let mut spool = Spool::new(store, expected.digester(always)).map_err(Error::from)?;
-    let (sender, mut receiver) = mpsc::channel::<Bytes>(WAITING);
+    let (sender, mut receiver) = mpsc::channel::<Bytes>(MAX_QUEUED_CHUNKS);
     let writer = blocking(move || {
         while let Some(bytes) = receiver.blocking_recv() {
             spool.write(&bytes)?;

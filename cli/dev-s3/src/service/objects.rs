@@ -23,7 +23,7 @@ const DEFAULT_CHECKSUM: &str = "CRC64NVME";
 /// Checks the conditions of a GET or a HEAD; gives the headers of its answer, and the range of bytes that they describe.
 macro_rules! described {
     ($output:ident, $input:ident, $record:ident) => {{
-        let asked = Asked {
+        let asked = Preconditions {
             if_match: $input.if_match,
             if_none_match: $input.if_none_match,
             if_modified_since: $input.if_modified_since,
@@ -114,7 +114,7 @@ impl Endpoint {
             return Err(not_implemented("objects are copied from buckets, without versions"));
         };
         let source = self.open(bucket.into(), from.into()).await?;
-        let asked = Asked {
+        let asked = Preconditions {
             if_match: input.copy_source_if_match,
             if_none_match: input.copy_source_if_none_match,
             if_modified_since: input.copy_source_if_modified_since,
@@ -191,14 +191,14 @@ impl Endpoint {
 }
 
 /// The preconditions of a read.
-struct Asked {
+struct Preconditions {
     if_match: Option<ETagCondition>,
     if_none_match: Option<ETagCondition>,
     if_modified_since: Option<Timestamp>,
     if_unmodified_since: Option<Timestamp>,
 }
 
-impl Asked {
+impl Preconditions {
     /// Checks in the order of RFC 9110, section 13.2.2: a condition on the ETag overrules one on the time.
     fn check(&self, record: &Record) -> Result<(), Error> {
         let matches = |condition: &ETagCondition| condition.as_etag().is_none_or(|etag| etag.value() == record.etag);

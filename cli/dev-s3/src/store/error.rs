@@ -2,7 +2,7 @@ use std::io;
 
 use s3s::{S3Error, S3ErrorCode};
 
-use super::key::Unusable;
+use super::key::KeyError;
 
 /// A refusal or a failure of the store.
 #[derive(Debug, thiserror::Error)]
@@ -18,7 +18,7 @@ pub enum Error {
     #[error("the key `{0}` doesn't exist")]
     NoSuchKey(String),
     #[error(transparent)]
-    Key(#[from] Unusable),
+    Key(#[from] KeyError),
     #[error(
         "the key `{0}` can't be stored: another object's key is a folder of it or the other way round, and this \
          endpoint keeps objects as plain files"

@@ -4,7 +4,7 @@ pub struct Key(String);
 
 /// The reason why a key can't be a path.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Unusable {
+pub enum KeyError {
     #[error("the key `{0}` has a part `.` or `..`, which this endpoint refuses: it keeps objects as plain files")]
     Dots(String),
     #[error(
@@ -18,18 +18,18 @@ pub enum Unusable {
 }
 
 impl Key {
-    pub fn parse(text: &str) -> Result<Self, Unusable> {
+    pub fn parse(text: &str) -> Result<Self, KeyError> {
         if text.contains('\0') {
-            return Err(Unusable::Zero);
+            return Err(KeyError::Zero);
         }
         if text.is_empty() || text.len() > 1024 || text.split('/').any(|part| part.len() > 255) {
-            return Err(Unusable::Length);
+            return Err(KeyError::Length);
         }
         if text.split('/').any(|part| part == "." || part == "..") {
-            return Err(Unusable::Dots(text.to_owned()));
+            return Err(KeyError::Dots(text.to_owned()));
         }
         if text.split('/').any(str::is_empty) {
-            return Err(Unusable::Slashes(text.to_owned()));
+            return Err(KeyError::Slashes(text.to_owned()));
         }
         Ok(Self(text.to_owned()))
     }
@@ -54,15 +54,15 @@ mod tests {
     #[test]
     fn a_key_never_leaves_its_bucket() {
         for text in ["..", "a/../b", "../../etc/passwd", "./a", "a/."] {
-            assert_eq!(Key::parse(text), Err(Unusable::Dots(text.into())));
+            assert_eq!(Key::parse(text), Err(KeyError::Dots(text.into())));
         }
         for text in ["/etc/passwd", "a//b", "a/", "/"] {
-            assert_eq!(Key::parse(text), Err(Unusable::Slashes(text.into())));
+            assert_eq!(Key::parse(text), Err(KeyError::Slashes(text.into())));
         }
-        assert_eq!(Key::parse("a\0b"), Err(Unusable::Zero));
-        assert_eq!(Key::parse(""), Err(Unusable::Length));
-        assert_eq!(Key::parse(&"x".repeat(256)), Err(Unusable::Length));
-        assert_eq!(Key::parse(&"x/".repeat(600)), Err(Unusable::Length));
+        assert_eq!(Key::parse("a\0b"), Err(KeyError::Zero));
+        assert_eq!(Key::parse(""), Err(KeyError::Length));
+        assert_eq!(Key::parse(&"x".repeat(256)), Err(KeyError::Length));
+        assert_eq!(Key::parse(&"x/".repeat(600)), Err(KeyError::Length));
     }
 
     #[test]

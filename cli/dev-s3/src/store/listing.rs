@@ -48,7 +48,7 @@ impl Store {
         let mut walk = Walk::new(self.bucket(bucket)?, query)?;
         let mut entries = Vec::new();
         while let Some(found) = walk.next()? {
-            let Found { key, folder, name } = found;
+            let FoundEntry { key, folder, name } = found;
             if entries.len() == query.limit {
                 return Ok(Listing { entries, truncated: query.limit > 0 });
             }
@@ -94,7 +94,7 @@ struct Level {
     names: Vec<String>,
 }
 
-struct Found {
+struct FoundEntry {
     key: String,
     folder: std::sync::Arc<OwnedFd>,
     name: String,
@@ -106,7 +106,7 @@ impl<'a> Walk<'a> {
         Ok(Self { query, stack: vec![top], skip: query.after_prefix.clone() })
     }
 
-    fn next(&mut self) -> Result<Option<Found>> {
+    fn next(&mut self) -> Result<Option<FoundEntry>> {
         while let Some(level) = self.stack.last_mut() {
             let Some(name) = level.names.pop() else {
                 self.stack.pop();
@@ -115,7 +115,7 @@ impl<'a> Walk<'a> {
             let path = format!("{}{name}", level.path);
             let folder = level.folder.clone();
             match name.strip_suffix('/') {
-                None if self.wants_key(&path) => return Ok(Some(Found { key: path, folder, name })),
+                None if self.wants_key(&path) => return Ok(Some(FoundEntry { key: path, folder, name })),
                 Some(inner) if self.may_hold(&path) => {
                     use rustix::io::Errno;
                     match open_folder(&folder, inner) {

@@ -5,7 +5,9 @@ use rustix::{
     io::Errno,
 };
 
-use super::{BENEATH, Error, Headers, Key, Record, Result, Spool, Store, open_folder, remove_file, spool::Spooled};
+use super::{
+    Error, Headers, Key, RESOLVE_IN_BUCKET, Record, Result, Spool, Store, open_folder, remove_file, spool::Spooled,
+};
 use crate::digest::{self, Digester};
 
 /// Folders vanish when their last object does; a put that meets one that just vanished makes it again.
@@ -31,7 +33,7 @@ impl Store {
         let folder = self.bucket(bucket)?;
         // A named pipe in the folder must not block us: it is no object.
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let file = match rustix::fs::openat2(&folder, key.as_str(), flags, Mode::empty(), BENEATH) {
+        let file = match rustix::fs::openat2(&folder, key.as_str(), flags, Mode::empty(), RESOLVE_IN_BUCKET) {
             Ok(file) => file,
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::NAMETOOLONG | Errno::NXIO) => {
                 return Err(Error::NoSuchKey(key.as_str().to_owned()));

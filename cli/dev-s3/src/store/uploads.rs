@@ -16,7 +16,7 @@ use crate::digest::{self, Checksums, Digester, Digests};
 /// Parts but the last are at least this long, as on S3, so that what runs here runs there.
 const MIN_PART_BYTES: u64 = 5 << 20;
 /// The period during which a repeated completion is answered.
-const REMEMBERED: Duration = Duration::from_secs(24 * 3600);
+const COMPLETION_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 /// An unfinished multipart upload.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -208,7 +208,7 @@ impl Store {
         let Ok(entries) = fs::read_dir(self.private("completed")) else { return };
         for entry in entries.flatten() {
             let age = entry.metadata().and_then(|metadata| metadata.modified()).ok().and_then(|at| at.elapsed().ok());
-            if age.is_some_and(|age| age > REMEMBERED) {
+            if age.is_some_and(|age| age > COMPLETION_RETENTION) {
                 // A failed removal is retried at the next start.
                 let _ = fs::remove_file(entry.path());
             }

@@ -5,15 +5,15 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::{SKEW_S, Settings, refused};
-use crate::identity::MOST_NAME_BYTES;
-use crate::proven::{Proven, Refused};
+use crate::identity::MAX_NAME_BYTES;
+use crate::proven::{ProofError, Proven};
 
 /// The greatest age of a person's token. A login exchanges its token at once, so an older token is suspect.
 const OLDEST_S: u64 = 3_600;
 
 /// The limits on a token's groups: surplus groups and overlong names are dropped.
-const MOST_GROUPS: usize = 64;
-const MOST_GROUP_BYTES: usize = 100;
+const MAX_GROUPS: usize = 64;
+const MAX_GROUP_BYTES: usize = 100;
 
 /// The claims that this module checks; `exp` and `nbf` are checked with the signature.
 #[derive(Debug, Clone, Deserialize)]
@@ -46,7 +46,7 @@ impl Audience {
 }
 
 /// The token's identity, if the token was issued for this grid: OpenID Connect Core 1.0, section 3.1.3.7.
-pub fn accept(claims: Claims, settings: &Settings, binding: &str, now_s: u64) -> Result<Proven, Refused> {
+pub fn accept(claims: Claims, settings: &Settings, binding: &str, now_s: u64) -> Result<Proven, ProofError> {
     if claims.iss != settings.issuer {
         let message = format!("the id token was issued by `{}`", claims.iss.escape_default());
         return Err(refused(message, format!("the grid trusts `{}`", settings.issuer)));
@@ -59,9 +59,8 @@ pub fn accept(claims: Claims, settings: &Settings, binding: &str, now_s: u64) ->
         None => machine(&claims, settings)?,
     }
     let name = format!("oidc:{}/{}", settings.alias, claims.sub);
-    if claims.sub.is_empty() || !claims.sub.bytes().all(|byte| byte.is_ascii_graphic()) || name.len() > MOST_NAME_BYTES
-    {
-        let most = MOST_NAME_BYTES - (name.len() - claims.sub.len());
+    if claims.sub.is_empty() || !claims.sub.bytes().all(|byte| byte.is_ascii_graphic()) || name.len() > MAX_NAME_BYTES {
+        let most = MAX_NAME_BYTES - (name.len() - claims.sub.len());
         let message = format!("the subject of the id token isn't 1 to {most} printable characters without blanks");
         return Err(refused(message, "have the provider choose a shorter or a plainer `sub`"));
     }
@@ -70,7 +69,7 @@ pub fn accept(claims: Claims, settings: &Settings, binding: &str, now_s: u64) ->
 }
 
 /// Checks a person's token, as obtained by `millgrid login`.
-fn person(claims: &Claims, nonce: &str, settings: &Settings, binding: &str, now_s: u64) -> Result<(), Refused> {
+fn person(claims: &Claims, nonce: &str, settings: &Settings, binding: &str, now_s: u64) -> Result<(), ProofError> {
     let audience = claims.aud.as_slice();
     let issued_to_client = match &claims.azp {
         Some(party) => *party == settings.client_id,
@@ -98,7 +97,7 @@ fn person(claims: &Claims, nonce: &str, settings: &Settings, binding: &str, now_
 
 /// Checks a CI token. It is bound to no key and admits any holder, so it must have this grid's audience and must not be
 /// issued to the client that people use, whose tokens may get passed around.
-fn machine(claims: &Claims, settings: &Settings) -> Result<(), Refused> {
+fn machine(claims: &Claims, settings: &Settings) -> Result<(), ProofError> {
     let Some(wanted) = &settings.audience else {
         return Err(refused(
             "the id token has no nonce",
@@ -126,9 +125,9 @@ fn groups(claim: Option<&Value>, name: &str) -> Vec<String> {
         None => &[],
     };
     let plain = |group: &&str| {
-        (1..=MOST_GROUP_BYTES).contains(&group.len()) && group.bytes().all(|byte| matches!(byte, b' '..=b'~'))
+        (1..=MAX_GROUP_BYTES).contains(&group.len()) && group.bytes().all(|byte| matches!(byte, b' '..=b'~'))
     };
-    let kept = listed.iter().filter_map(Value::as_str).filter(plain).take(MOST_GROUPS);
+    let kept = listed.iter().filter_map(Value::as_str).filter(plain).take(MAX_GROUPS);
     let kept: Vec<String> = kept.map(str::to_owned).collect();
     if kept.len() < listed.len() {
         tracing::debug!("{} of {} groups of `{name}` are left out", listed.len() - kept.len(), listed.len());

@@ -27,29 +27,29 @@ pub fn is_known(algorithm: Algorithm) -> bool {
 }
 
 #[derive(Clone, Copy)]
-enum Way {
+enum VerificationMethod {
     Rsa(&'static RsaParameters),
     Curve(&'static dyn VerificationAlgorithm),
 }
 
-fn way(algorithm: Algorithm) -> Option<Way> {
+fn way(algorithm: Algorithm) -> Option<VerificationMethod> {
     Some(match algorithm {
-        Algorithm::RS256 => Way::Rsa(&by::RSA_PKCS1_2048_8192_SHA256),
-        Algorithm::RS384 => Way::Rsa(&by::RSA_PKCS1_2048_8192_SHA384),
-        Algorithm::RS512 => Way::Rsa(&by::RSA_PKCS1_2048_8192_SHA512),
-        Algorithm::PS256 => Way::Rsa(&by::RSA_PSS_2048_8192_SHA256),
-        Algorithm::PS384 => Way::Rsa(&by::RSA_PSS_2048_8192_SHA384),
-        Algorithm::PS512 => Way::Rsa(&by::RSA_PSS_2048_8192_SHA512),
-        Algorithm::ES256 => Way::Curve(&by::ECDSA_P256_SHA256_FIXED),
-        Algorithm::ES384 => Way::Curve(&by::ECDSA_P384_SHA384_FIXED),
-        Algorithm::EdDSA => Way::Curve(&by::ED25519),
+        Algorithm::RS256 => VerificationMethod::Rsa(&by::RSA_PKCS1_2048_8192_SHA256),
+        Algorithm::RS384 => VerificationMethod::Rsa(&by::RSA_PKCS1_2048_8192_SHA384),
+        Algorithm::RS512 => VerificationMethod::Rsa(&by::RSA_PKCS1_2048_8192_SHA512),
+        Algorithm::PS256 => VerificationMethod::Rsa(&by::RSA_PSS_2048_8192_SHA256),
+        Algorithm::PS384 => VerificationMethod::Rsa(&by::RSA_PSS_2048_8192_SHA384),
+        Algorithm::PS512 => VerificationMethod::Rsa(&by::RSA_PSS_2048_8192_SHA512),
+        Algorithm::ES256 => VerificationMethod::Curve(&by::ECDSA_P256_SHA256_FIXED),
+        Algorithm::ES384 => VerificationMethod::Curve(&by::ECDSA_P384_SHA384_FIXED),
+        Algorithm::EdDSA => VerificationMethod::Curve(&by::ED25519),
         _ => return None,
     })
 }
 
 struct Check {
     algorithm: Algorithm,
-    way: Way,
+    way: VerificationMethod,
     key: DecodingKey,
 }
 
@@ -61,10 +61,10 @@ fn verifier(algorithm: &Algorithm, key: &DecodingKey) -> jsonwebtoken::errors::R
 impl Verifier<Vec<u8>> for Check {
     fn verify(&self, message: &[u8], signature: &Vec<u8>) -> Result<(), Error> {
         let checked = match (self.way, self.key.kind()) {
-            (Way::Rsa(way), DecodingKeyKind::RsaModulusExponent { n, e }) => {
+            (VerificationMethod::Rsa(way), DecodingKeyKind::RsaModulusExponent { n, e }) => {
                 RsaPublicKeyComponents { n, e }.verify(way, message, signature)
             }
-            (Way::Curve(way), DecodingKeyKind::SecretOrDer(point)) => {
+            (VerificationMethod::Curve(way), DecodingKeyKind::SecretOrDer(point)) => {
                 UnparsedPublicKey::new(way, point).verify(message, signature)
             }
             _ => return Err(Error::new()),

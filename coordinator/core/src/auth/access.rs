@@ -17,7 +17,7 @@ use crate::{
         authorization::{self, Rights},
         folders,
     },
-    calls::Asker,
+    calls::CallOrigin,
     core::context::Context,
     jobs::{requests::stamp, submission::duration_ms},
     raft::proposals::Waiter,
@@ -27,7 +27,7 @@ use crate::{
 /// The default lifetime of a token: 30 days.
 const TOKEN_MS: u64 = 30 * 24 * 3_600_000;
 
-pub(crate) fn get_caller(context: &Context, asker: &Asker) -> Response {
+pub(crate) fn get_caller(context: &Context, asker: &CallOrigin) -> Response {
     let caller = &asker.caller;
     Response::Caller(v1::CallerInfo {
         name: caller.name.clone(),
@@ -37,7 +37,7 @@ pub(crate) fn get_caller(context: &Context, asker: &Asker) -> Response {
     })
 }
 
-pub(crate) fn create_token(asker: &Asker, mut asked: v1::CreateTokenRequest) -> Result<Command, Refusal> {
+pub(crate) fn create_token(asker: &CallOrigin, mut asked: v1::CreateTokenRequest) -> Result<Command, Refusal> {
     let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
     let lifetime_ms = duration_ms(asked.lifetime.as_ref(), "lifetime")?.unwrap_or(TOKEN_MS);
     let v1::CreateTokenRequest { secret_hash, description, pool, role, queue, uses, labels, name, .. } = asked;
@@ -73,7 +73,7 @@ pub(crate) fn allowed() -> Response {
 }
 
 /// Decides whether a caller may have a certificate.
-pub(crate) fn admit(context: &mut Context, asker: &Asker, asked: AdmitRequest) -> Result<(), Refusal> {
+pub(crate) fn admit(context: &mut Context, asker: &CallOrigin, asked: AdmitRequest) -> Result<(), Refusal> {
     if !context.state().has(Feature::AccessControl) {
         // An older coordinator would take every such certificate for an admin's.
         let message = "not all coordinators know certificates with roles yet";
@@ -122,7 +122,7 @@ pub(crate) fn check_believed(state: &State, caller: &Caller) -> Result<(), Refus
 }
 
 /// Proposes the use of a token. The token is checked first, so that guesses add no entries to the log.
-fn use_token(context: &mut Context, asker: &Asker, secret_hash: Bytes, key_hash: &Bytes) -> Result<(), Refusal> {
+fn use_token(context: &mut Context, asker: &CallOrigin, secret_hash: Bytes, key_hash: &Bytes) -> Result<(), Refusal> {
     let owner = format!("{TOKEN}{}", token_id(&secret_hash));
     let id = hex::encode(key_hash);
     let payload_hash = secret_hash.clone();

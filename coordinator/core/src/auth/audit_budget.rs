@@ -19,7 +19,7 @@ impl NoteBudget {
             *self = Self { since_ms: now_ms, ..Self::default() };
         }
         let own = self.by_caller.get(caller).copied().unwrap_or_default();
-        if own >= share(limits::AUDIT_NOTES, self.total - own) {
+        if own >= share(limits::MAX_AUDIT_NOTES, self.total - own) {
             return false;
         }
         self.by_caller.insert(caller.to_owned(), own + 1);
@@ -35,9 +35,9 @@ mod tests {
     #[test]
     fn a_flood_leaves_room_for_others() {
         let mut budget = NoteBudget::default();
-        assert_eq!((0..10_000).filter(|_| budget.take("eve", 1)).count(), limits::AUDIT_NOTES / 2);
+        assert_eq!((0..10_000).filter(|_| budget.take("eve", 1)).count(), limits::MAX_AUDIT_NOTES / 2);
         assert!(budget.take("bob", 1));
-        assert!((0..10_000).filter(|name| budget.take(&name.to_string(), 1)).count() < limits::AUDIT_NOTES / 2);
+        assert!((0..10_000).filter(|name| budget.take(&name.to_string(), 1)).count() < limits::MAX_AUDIT_NOTES / 2);
         assert!(budget.take("eve", limits::AUDIT_PERIOD_MS));
     }
 }

@@ -318,20 +318,20 @@ fn includes(has: UserRole, wanted: UserRole) -> bool {
 
 /// Decodes only the `grant` field of a `JobSpec`.
 #[derive(Clone, PartialEq, Message)]
-struct Grounds {
+struct SpecGrant {
     #[prost(bytes = "vec", tag = "190")]
     grant: Vec<u8>,
 }
 
 /// The submitter's grant, encoded for the job's spec. It is empty only for a hand-signed certificate.
-pub(crate) fn grounds_of(caller: &Caller) -> Bytes {
+pub(crate) fn encoded_grant(caller: &Caller) -> Bytes {
     let grant = caller.grant.as_ref().map(|grant| Grant { task: true, ..grant.clone() });
     grant.map(|grant| grant.encode_to_vec()).unwrap_or_default().into()
 }
 
 /// The grant that a job's tasks call with: the submitter's, as stored in the spec.
 pub(crate) fn grant_of_task(spec: &[u8]) -> Grant {
-    let written = Grounds::decode(spec).map(|grounds| grounds.grant).unwrap_or_default();
+    let written = SpecGrant::decode(spec).map(|grounds| grounds.grant).unwrap_or_default();
     if written.is_empty() {
         let admin = RoleBinding { role: UserRole::Admin.into(), ..RoleBinding::default() };
         return Grant { task: true, roles: vec![admin], ..Grant::default() };

@@ -24,7 +24,7 @@ use crate::{
     raft::{
         proposals::{Proposals, Waiter},
         reads::{Reader, Reads},
-        wall_clock::Wall,
+        wall_clock::WallClocks,
     },
     refusal,
     settings::Settings,
@@ -57,7 +57,7 @@ pub(crate) struct Context {
     /// Whether this coordinator's replica knows of another leader.
     led: bool,
     now_ms: u64,
-    wall: Wall,
+    wall: WallClocks,
     calls: Calls,
     /// Calls that have ended, and of which the parts of the core are still to hear.
     ended: Vec<CallId>,
@@ -82,7 +82,7 @@ impl Context {
             leadership: Leadership::Following,
             led: false,
             now_ms: 0,
-            wall: Wall::default(),
+            wall: WallClocks::default(),
             calls: Calls::default(),
             ended: Vec::new(),
             proposals: Proposals::default(),
@@ -174,7 +174,7 @@ impl Context {
         if matches!(waiter, Waiter::Write(_) | Waiter::Jobs(_) | Waiter::Removal(_))
             && let Err(rejection) = self.state.admit(&command)
             && rejection.code == Code::InvalidArgument
-            && command.encoded_len() <= limits::COMMAND_BYTES
+            && command.encoded_len() <= limits::MAX_COMMAND_BYTES
         {
             return Err(rejection.into());
         }
@@ -344,7 +344,7 @@ impl Context {
         self.leadership = Leadership::Elected { term };
     }
 
-    pub(super) fn take_office(&mut self, term: u64) {
+    pub(super) fn start_leading(&mut self, term: u64) {
         self.leadership = Leadership::Leading { term, log_ms: self.state.time_ms(), local_ms: self.now_ms };
     }
 

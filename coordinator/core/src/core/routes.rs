@@ -15,17 +15,17 @@ use crate::{
         authorization::{Action, Permission, Rights},
         folders, last_admin,
     },
-    calls::Asker,
+    calls::CallOrigin,
     history::{self, History, Purpose},
     jobs::{
-        archives, inputs::Inputs, insights, logs::Logs, operations, progress::Progress, queries, rate_limit::Paces,
-        requests, streams::Streams,
+        archives, inputs::Inputs, insights, logs::Logs, operations, progress::Progress, queries,
+        rate_limit::SubmitRateLimiter, requests, streams::Streams,
     },
     limits,
     messages::CallId,
     observer::Work,
     pools::Pools,
-    raft::{consistency::Marks, proposals::Waiter, reads::Reader},
+    raft::{consistency::ConsistencyChecker, proposals::Waiter, reads::Reader},
     refusal::{self, Code},
     schedules::{self, Schedules},
     watches::{self, Watches},
@@ -76,13 +76,13 @@ pub(super) struct Parts<'a> {
     pub specs: &'a mut Specs,
     pub sessions: &'a mut Sessions,
     pub history: &'a mut History,
-    pub marks: &'a mut Marks,
+    pub marks: &'a mut ConsistencyChecker,
     pub inputs: &'a mut Inputs,
     pub execs: &'a mut Execs,
     pub logs: &'a mut Logs,
     pub watches: &'a mut Watches,
     pub streams: &'a mut Streams,
-    pub paces: &'a mut Paces,
+    pub paces: &'a mut SubmitRateLimiter,
     pub pools: &'a mut Pools,
     pub progress: &'a mut Progress,
     pub schedules: &'a mut Schedules,
@@ -100,12 +100,12 @@ pub(crate) enum Kind {
 }
 
 /// A handler's return value, which determines how the caller is answered.
-trait Answer {
+trait HandlerResult {
     fn give(self, context: &mut Context, call: CallId) -> Result<(), Refusal>;
 }
 
 /// The answer itself.
-impl Answer for Response {
+impl HandlerResult for Response {
     fn give(self, context: &mut Context, call: CallId) -> Result<(), Refusal> {
         context.reply(call, self);
         Ok(())
@@ -113,20 +113,20 @@ impl Answer for Response {
 }
 
 /// The answer is the outcome of this command.
-impl Answer for Command {
+impl HandlerResult for Command {
     fn give(self, context: &mut Context, call: CallId) -> Result<(), Refusal> {
         context.propose(self, Waiter::Write(call))
     }
 }
 
 /// The handler has taken over the call and answers it itself.
-impl Answer for () {
+impl HandlerResult for () {
     fn give(self, _: &mut Context, _: CallId) -> Result<(), Refusal> {
         Ok(())
     }
 }
 
-impl<T: Answer> Answer for Result<T, Refusal> {
+impl<T: HandlerResult> HandlerResult for Result<T, Refusal> {
     fn give(self, context: &mut Context, call: CallId) -> Result<(), Refusal> {
         self?.give(context, call)
     }
@@ -171,7 +171,7 @@ macro_rules! calls {
 
         impl Parts<'_> {
             /// Runs a call's handler, at the moment that its kind prescribes.
-            fn take_up(&mut self, $asker: Asker, request: Request) {
+            fn take_up(&mut self, $asker: CallOrigin, request: Request) {
                 let call = $asker.call;
                 if let Err(refused) = self.check_rights(&$asker, &request) {
                     return self.context.finish(call, Err(refused));
@@ -352,7 +352,7 @@ impl Parts<'_> {
         if !self.is_allowed(call, &caller, &request) {
             return;
         }
-        let (asker, request) = match self.unfold(Asker { call, caller, parent: None }, request) {
+        let (asker, request) = match self.unfold(CallOrigin { call, caller, parent: None }, request) {
             Ok(asked) => asked,
             Err(refused) => return self.context.finish(call, Err(refused)),
         };
@@ -369,7 +369,7 @@ impl Parts<'_> {
             return;
         }
         if self.context.is_led() && answered_anywhere(&request) {
-            self.context.read(Reader::Query { asker: Asker { call, caller, parent: None }, request });
+            self.context.read(Reader::Query { asker: CallOrigin { call, caller, parent: None }, request });
         } else {
             self.context.finish(call, Err(refusal::not_leader()));
         }
@@ -383,7 +383,7 @@ impl Parts<'_> {
     }
 
     /// Answers a read from the state as it is now.
-    pub(super) fn answer(&mut self, asker: Asker, request: Request) {
+    pub(super) fn answer(&mut self, asker: CallOrigin, request: Request) {
         let call = asker.call;
         if !self.context.calls().contains(call) {
             return;
@@ -404,7 +404,7 @@ impl Parts<'_> {
     }
 
     /// Unwraps a task's call into a call of the task's owner.
-    fn unfold(&mut self, asker: Asker, request: Request) -> Result<(Asker, Request), Refusal> {
+    fn unfold(&mut self, asker: CallOrigin, request: Request) -> Result<(CallOrigin, Request), Refusal> {
         match request {
             Request::TaskCall(asked) => {
                 task_calls::unfold((self.context.state(), &mut *self.specs), asker.call, &asker.caller, *asked)
@@ -427,7 +427,7 @@ impl Parts<'_> {
     }
 
     /// Refuses what the caller may not do, and notes the refusal in the log.
-    fn check_rights(&mut self, asker: &Asker, request: &Request) -> Result<(), Refusal> {
+    fn check_rights(&mut self, asker: &CallOrigin, request: &Request) -> Result<(), Refusal> {
         let checked = self.check_roles(asker, request).and_then(|()| self.check_jobs(asker, request));
         let Err(refused) = checked.and_then(|()| schedules::check_rights(self.context.state(), asker, request)) else {
             return last_admin::check(self.context.state(), &asker.caller, request);
@@ -443,7 +443,7 @@ impl Parts<'_> {
         Err(refused)
     }
 
-    fn check_roles(&self, asker: &Asker, request: &Request) -> Result<(), Refusal> {
+    fn check_roles(&self, asker: &CallOrigin, request: &Request) -> Result<(), Refusal> {
         let caller = &asker.caller;
         if caller.grant.is_none() || caller.role() != Role::Client {
             return Ok(());
@@ -457,7 +457,7 @@ impl Parts<'_> {
         self.future_job(&need).map_or(Ok(()), |job| Err(refusal::job_not_found(job)))
     }
 
-    fn check_jobs(&self, asker: &Asker, request: &Request) -> Result<(), Refusal> {
+    fn check_jobs(&self, asker: &CallOrigin, request: &Request) -> Result<(), Refusal> {
         let specs = match request {
             Request::SubmitJob(asked) => asked.spec.as_deref().map_or(&[][..], std::slice::from_ref),
             Request::SubmitJobs(asked) => &asked.specs,

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 /// A set of numbers, in runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Held(BTreeMap<u32, u32>);
+pub(crate) struct SegmentSet(BTreeMap<u32, u32>);
 
-impl Held {
+impl SegmentSet {
     /// Adds the numbers from `first` to `last`.
     pub(crate) fn insert(&mut self, first: u32, last: u32) {
         if first > last {
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn runs_that_touch_are_joined_and_cut_again() {
-        let mut held = Held::default();
+        let mut held = SegmentSet::default();
         for (first, last) in [(3, 4), (8, 9), (1, 1), (5, 6)] {
             held.insert(first, last);
         }

@@ -16,7 +16,7 @@ use crate::limits;
 
 /// An answer taken out of a report, held until the report is applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Answer {
+pub(crate) struct TaskAnswer {
     /// Sequence number of the report item that carried the answer.
     sequence: u64,
     attempt: AttemptKey,
@@ -24,7 +24,7 @@ pub(crate) struct Answer {
 }
 
 /// Takes the answers out of a report.
-pub(crate) fn take(report: &mut Report) -> Vec<Answer> {
+pub(crate) fn take(report: &mut Report) -> Vec<TaskAnswer> {
     let mut answers = Vec::new();
     // The worker chooses the first number, and it isn't validated yet.
     for (sequence, item) in (report.first_sequence..=u64::MAX).zip(&mut report.items) {
@@ -32,25 +32,25 @@ pub(crate) fn take(report: &mut Report) -> Vec<Answer> {
             && let Some(content) = ended.answer.take()
             && content.len() <= limits::ANSWER_BYTES
         {
-            answers.push(Answer { sequence, attempt, content });
+            answers.push(TaskAnswer { sequence, attempt, content });
         }
     }
     answers
 }
 
-/// The newest answers, within [`limits::ANSWERS_BYTES`].
+/// The newest answers, within [`limits::MAX_ANSWERS_BYTES`].
 #[derive(Debug, Default)]
-pub(crate) struct Answers {
+pub(crate) struct AnswerCache {
     held: BTreeMap<(u64, u64, u32), Bytes>,
     order: VecDeque<(u64, u64, u32)>,
     bytes: usize,
 }
 
-impl Answers {
+impl AnswerCache {
     /// Stores the answers whose ends were accepted, now or earlier. `verdicts` lists the report items that were not
     /// simply accepted, sorted by sequence number.
-    pub(crate) fn accept(&mut self, answers: Vec<Answer>, verdicts: &[(u64, Verdict)]) {
-        for Answer { sequence, attempt, content } in answers {
+    pub(crate) fn accept(&mut self, answers: Vec<TaskAnswer>, verdicts: &[(u64, Verdict)]) {
+        for TaskAnswer { sequence, attempt, content } in answers {
             let verdict = verdicts.binary_search_by_key(&sequence, |(sequence, _)| *sequence).map(|at| verdicts[at].1);
             if verdict != Ok(Verdict::Fenced) {
                 self.keep(&attempt, content);
@@ -66,7 +66,7 @@ impl Answers {
             Some(before) => self.bytes -= weight(&before),
             None => self.order.push_back(key),
         }
-        while self.bytes > limits::ANSWERS_BYTES
+        while self.bytes > limits::MAX_ANSWERS_BYTES
             && let Some(oldest) = self.order.pop_front()
         {
             self.bytes -= self.held.remove(&oldest).map_or(0, |answer| weight(&answer));
@@ -109,7 +109,7 @@ mod tests {
         Report { first_sequence: 1, items: vec![ReportItem { attempt, item: Some(Item::Ended(ended)) }] }
     }
 
-    fn told(answers: &Answers, ordinal: u32, attempt: u32, room: usize) -> Option<Bytes> {
+    fn told(answers: &AnswerCache, ordinal: u32, attempt: u32, room: usize) -> Option<Bytes> {
         let task = Task { job_id: 7, attempt, end_time: Some(Default::default()), ..Default::default() };
         let mut tasks = [(ordinal, task)];
         answers.tell(&mut tasks, room);
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn an_answer_leaves_the_report_and_is_told_with_its_attempt_alone() {
-        let mut answers = Answers::default();
+        let mut answers = AnswerCache::default();
         let mut sent = report(3, b"42".to_vec());
         let taken = take(&mut sent);
         answers.accept(taken.clone(), &[(1, Verdict::Fenced)]);
@@ -134,16 +134,16 @@ mod tests {
 
     #[test]
     fn only_the_newest_are_held() {
-        let mut answers = Answers::default();
-        let count = 2 * limits::ANSWERS_BYTES / limits::ANSWER_BYTES;
+        let mut answers = AnswerCache::default();
+        let count = 2 * limits::MAX_ANSWERS_BYTES / limits::ANSWER_BYTES;
         for ordinal in 0..count as u32 {
             answers.accept(take(&mut report(ordinal, vec![0; limits::ANSWER_BYTES])), &[]);
             answers.accept(take(&mut report(ordinal, vec![0; limits::ANSWER_BYTES])), &[]);
         }
         answers.accept(take(&mut report(count as u32, vec![0; limits::ANSWER_BYTES + 1])), &[]);
-        assert!(answers.bytes <= limits::ANSWERS_BYTES && answers.held.len() == answers.order.len());
+        assert!(answers.bytes <= limits::MAX_ANSWERS_BYTES && answers.held.len() == answers.order.len());
         assert!(told(&answers, count as u32 - 1, 1, limits::ANSWER_BYTES).is_some());
-        assert!(told(&answers, count as u32, 1, limits::ANSWERS_BYTES).is_none());
+        assert!(told(&answers, count as u32, 1, limits::MAX_ANSWERS_BYTES).is_none());
         assert!(told(&answers, 0, 1, limits::ANSWER_BYTES).is_none());
     }
 

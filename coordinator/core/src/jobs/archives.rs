@@ -19,9 +19,9 @@ use proto::{
 use scheduler::State;
 
 use crate::{
-    calls::Asker,
+    calls::CallOrigin,
     core::context::Context,
-    raft::consistency::Marks,
+    raft::consistency::ConsistencyChecker,
     refusal::{self, Code, invalid},
 };
 
@@ -33,15 +33,15 @@ pub fn is_pinned(state: &State, key: &str) -> bool {
     state.blob(blake3::hash(&pin_of(key)).as_bytes()).is_some()
 }
 
-pub(crate) fn find(context: &Context, asker: &Asker, asked: &FindArchiveRequest) -> Result<Response, Refusal> {
+pub(crate) fn find(context: &Context, asker: &CallOrigin, asked: &FindArchiveRequest) -> Result<Response, Refusal> {
     let key = checked_key(context, asker, &asked.hash, asked.size)?;
     Ok(Response::FindArchive(FindArchiveResponse { pinned: is_pinned(context.state(), &key), key }))
 }
 
 pub(crate) fn pin(
     context: &Context,
-    marks: &Marks,
-    asker: &Asker,
+    marks: &ConsistencyChecker,
+    asker: &CallOrigin,
     asked: &PinArchiveRequest,
 ) -> Result<Command, Refusal> {
     marks.check_new_work(context)?;
@@ -94,7 +94,7 @@ pub(crate) fn check_content(field: &str, hash: &[u8], size: u64) -> Result<(), R
     Ok(())
 }
 
-fn checked_key(context: &Context, asker: &Asker, hash: &[u8], size: u64) -> Result<String, Refusal> {
+fn checked_key(context: &Context, asker: &CallOrigin, hash: &[u8], size: u64) -> Result<String, Refusal> {
     let sample = JobSpec { archives: vec![Archive::default()], ..JobSpec::default() };
     if let Some(message) = NewField::of(&sample).and_then(|field| field.problem(context.state().rules_version())) {
         return Err(refusal::refusal(Code::FailedPrecondition, ErrorReason::RulesTooOld, message, NewField::HINT));

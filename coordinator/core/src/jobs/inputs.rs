@@ -22,7 +22,7 @@ use proto::{
 use scheduler::Event;
 
 use crate::{
-    calls::{Asker, share},
+    calls::{CallOrigin, share},
     core::context::Context,
     limits,
     messages::CallId,
@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// Interval between checks for tasks without a writer, in milliseconds.
-const LOOK_MS: u64 = 1_000;
+const CHECK_INTERVAL_MS: u64 = 1_000;
 /// Jobs for which the bytes that their task has read are remembered; the oldest are forgotten first.
 const MAX_READ_COUNTS: usize = 10_000;
 
@@ -41,7 +41,7 @@ const MAX_READ_COUNTS: usize = 10_000;
 pub(crate) struct Inputs {
     writers: BTreeMap<u64, Writer>,
     by_call: BTreeMap<CallId, u64>,
-    wanted: BTreeMap<u64, Wanted>,
+    wanted: BTreeMap<u64, InputDemand>,
     /// The writers' calls with their deadlines, earliest first.
     due: VecDeque<(u64, CallId)>,
     /// The size of all pieces that wait.
@@ -74,7 +74,7 @@ impl Writer {
 }
 
 #[derive(Debug)]
-struct Wanted {
+struct InputDemand {
     session: u64,
     attempt: AttemptKey,
     offset: u64,
@@ -105,7 +105,7 @@ impl Inputs {
 
     /// The jobs whose tasks wait and to which nobody writes any more.
     fn next_forsaken(&mut self, now_ms: u64) -> Vec<u64> {
-        if now_ms < self.looked_ms + LOOK_MS {
+        if now_ms < self.looked_ms + CHECK_INTERVAL_MS {
             return Vec::new();
         }
         self.looked_ms = now_ms;
@@ -113,7 +113,7 @@ impl Inputs {
         for (job, wanted) in &mut self.wanted {
             if self.writers.contains_key(job) {
                 wanted.heard_ms = now_ms;
-            } else if now_ms > wanted.heard_ms + limits::INPUT_PATIENCE_MS {
+            } else if now_ms > wanted.heard_ms + limits::INPUT_WRITER_TIMEOUT_MS {
                 wanted.heard_ms = now_ms;
                 forsaken.push(*job);
             }
@@ -166,7 +166,7 @@ impl Inputs {
         context: &mut Context,
         specs: &mut Specs,
         sessions: &Sessions,
-        Asker { call, caller, .. }: &Asker,
+        CallOrigin { call, caller, .. }: &CallOrigin,
         request: WriteInputRequest,
     ) -> Result<(), Refusal> {
         let WriteInputRequest { job_id, offset, data, end, writer, number, wait_until_read } = request;
@@ -189,7 +189,7 @@ impl Inputs {
             return Err(invalid("job_id", format!("the task of job {job_id} has an empty standard input"), hint));
         }
         let mine = self.bytes_of(&caller.name);
-        if mine + data.len() > share(limits::INPUTS_BYTES, self.bytes - mine) {
+        if mine + data.len() > share(limits::MAX_INPUTS_BYTES, self.bytes - mine) {
             return Err(refusal::overloaded("pieces of input"));
         }
         if let Some(known) = self.writers.get(&job_id) {
@@ -225,7 +225,7 @@ impl Inputs {
             return;
         }
         self.read.entry(job).and_modify(|read| *read = None);
-        self.wanted.insert(job, Wanted { session, attempt, offset: want.offset, heard_ms: context.now_ms() });
+        self.wanted.insert(job, InputDemand { session, attempt, offset: want.offset, heard_ms: context.now_ms() });
         self.pass(context, sessions, job);
     }
 

@@ -11,7 +11,7 @@ use scheduler::{Grouping, TimelineQuery, Visibility};
 
 use crate::{
     auth::authorization::{Action, Rights},
-    calls::Asker,
+    calls::CallOrigin,
     core::context::Context,
     history::History,
     jobs::queries,
@@ -19,10 +19,14 @@ use crate::{
     pools::Needs,
     refusal::{self, invalid},
     series,
-    summary::{Question, Reading, Summary},
+    summary::{GridReading, Question, Summary},
 };
 
-pub(crate) fn count_jobs(context: &mut Context, asker: &Asker, request: v1::CountJobsRequest) -> Result<(), Refusal> {
+pub(crate) fn count_jobs(
+    context: &mut Context,
+    asker: &CallOrigin,
+    request: v1::CountJobsRequest,
+) -> Result<(), Refusal> {
     let grouping = match GroupBy::try_from(request.group_by) {
         Ok(GroupBy::Unspecified) => None,
         Ok(GroupBy::Owner) => Some(Grouping::Owner),
@@ -43,7 +47,7 @@ pub(crate) fn count_jobs(context: &mut Context, asker: &Asker, request: v1::Coun
     Ok(())
 }
 
-pub(crate) fn task_map(context: &mut Context, history: &History, asker: &Asker, request: &v1::GetTaskMapRequest) {
+pub(crate) fn task_map(context: &mut Context, history: &History, asker: &CallOrigin, request: &v1::GetTaskMapRequest) {
     let cells = bounded(request.cells, 4_096, limits::TASK_MAP_CELLS);
     let question = Question::TaskMap { job: request.job_id, first: request.first, count: request.count, cells };
     summarize(context, asker, question, history.moved(asker.call, request.job_id));
@@ -52,7 +56,7 @@ pub(crate) fn task_map(context: &mut Context, history: &History, asker: &Asker, 
 pub(crate) fn timeline(
     context: &mut Context,
     history: &History,
-    asker: &Asker,
+    asker: &CallOrigin,
     request: v1::GetTimelineRequest,
 ) -> Result<(), Refusal> {
     if request.job_id == 0 && request.worker.is_empty() {
@@ -75,11 +79,16 @@ pub(crate) fn timeline(
     Ok(())
 }
 
-pub(crate) fn job_usage(context: &mut Context, history: &History, asker: &Asker, request: &v1::GetJobUsageRequest) {
+pub(crate) fn job_usage(
+    context: &mut Context,
+    history: &History,
+    asker: &CallOrigin,
+    request: &v1::GetJobUsageRequest,
+) {
     summarize(context, asker, Question::Usage { job: request.job_id }, history.moved(asker.call, request.job_id));
 }
 
-pub(crate) fn flow(context: &mut Context, history: &History, asker: &Asker, request: &v1::GetFlowRequest) {
+pub(crate) fn flow(context: &mut Context, history: &History, asker: &CallOrigin, request: &v1::GetFlowRequest) {
     let max_jobs = bounded(request.max_jobs, 1_000, limits::FLOW_JOBS);
     let question = Question::Flow { job: request.job_id, sight: sight(context, &asker.caller), max_jobs };
     summarize(context, asker, question, history.moved(asker.call, request.job_id));
@@ -88,7 +97,7 @@ pub(crate) fn flow(context: &mut Context, history: &History, asker: &Asker, requ
 pub(crate) fn series(
     context: &mut Context,
     needs: &Needs,
-    asker: &Asker,
+    asker: &CallOrigin,
     request: &v1::GetSeriesRequest,
 ) -> Result<(), Refusal> {
     let (state, name) = (context.state(), queries::filter_text("name", &request.name)?.unwrap_or_default());
@@ -116,8 +125,8 @@ pub(crate) fn series(
 }
 
 /// The leader's present view of the grid.
-pub(crate) fn reading(context: &Context, needs: &Needs) -> Reading {
-    Reading::new(context.state().clone(), needed(context, needs), context.wall_ms())
+pub(crate) fn reading(context: &Context, needs: &Needs) -> GridReading {
+    GridReading::new(context.state().clone(), needed(context, needs), context.wall_ms())
 }
 
 /// The machines that each pool needs.
@@ -126,7 +135,7 @@ fn needed(context: &Context, needs: &Needs) -> BTreeMap<String, u32> {
     pools.map(|pool| needs.view(pool)).map(|pool| (pool.name, pool.needed)).collect()
 }
 
-fn summarize(context: &mut Context, asker: &Asker, question: Question, archived: Option<&scheduler::State>) {
+fn summarize(context: &mut Context, asker: &CallOrigin, question: Question, archived: Option<&scheduler::State>) {
     let (caller, state) = (asker.caller.name.clone(), context.state().clone());
     let summary = Box::new(Summary::new(caller, question, state, archived.cloned(), context.wall_ms()));
     context.emit(Effect::Summarize { call: asker.call, summary });

@@ -16,11 +16,11 @@ use scheduler::{Detail, Event, LogLocation, State};
 
 use crate::{
     calls::leave, core::context::Context, history::History, limits, messages::CallId, observer::Work, refusal,
-    watches::flow_control::Untaken, workers::sessions::Sessions,
+    watches::flow_control::UnreadMessages, workers::sessions::Sessions,
 };
 
 /// Interval between checks for abandoned reads, in milliseconds.
-const LOOK_MS: u64 = 1_000;
+const CHECK_INTERVAL_MS: u64 = 1_000;
 
 /// All reads of logs that are under way.
 #[derive(Debug, Default)]
@@ -47,7 +47,7 @@ struct Read {
     /// Unproven copies of lost attempts are wanted.
     copies: bool,
     streams: Vec<StreamRead>,
-    untaken: Untaken,
+    untaken: UnreadMessages,
 }
 
 #[derive(Debug)]
@@ -57,12 +57,12 @@ struct StreamRead {
     offset: i64,
     /// Lines from before this time are skipped; 0 once the first byte was sent.
     since_ms: u64,
-    asked: Option<Asked>,
+    asked: Option<PendingLogRead>,
     ended: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Asked {
+struct PendingLogRead {
     request: u64,
     session: u64,
 }
@@ -210,7 +210,7 @@ impl Logs {
             follow: request.follow,
             copies: request.copies,
             streams,
-            untaken: Untaken::default(),
+            untaken: UnreadMessages::default(),
         };
         self.by_job.entry(request.job_id).or_default().insert(call);
         self.reads.insert(call, read);
@@ -221,7 +221,7 @@ impl Logs {
     /// Advances every read that is ready.
     pub(crate) fn tick(&mut self, context: &mut Context, sessions: &Sessions, history: &mut History) {
         let now_ms = context.now_ms();
-        if now_ms >= self.looked_ms + LOOK_MS {
+        if now_ms >= self.looked_ms + CHECK_INTERVAL_MS {
             self.looked_ms = now_ms;
             let forgotten = self.reads.iter().filter(|(_, read)| read.untaken.is_forgotten(now_ms));
             for call in forgotten.map(|(call, _)| *call).collect::<Vec<_>>() {
@@ -272,7 +272,7 @@ impl Logs {
             }
             self.last_request += 1;
             let request = self.last_request;
-            stream.asked = Some(Asked { request, session });
+            stream.asked = Some(PendingLogRead { request, session });
             self.requests.insert(request, (call, stream.stream));
             let question = ReadLog {
                 request,
@@ -280,7 +280,7 @@ impl Logs {
                 stream: stream.stream as i32,
                 offset: stream.offset,
                 since_ms: stream.since_ms,
-                max_bytes: limits::LOG_PIECE_BYTES,
+                max_bytes: limits::MAX_LOG_PIECE_BYTES,
                 follow: read.follow && !ended,
             };
             context.send_worker(worker, Message::ReadLog(question));
@@ -297,8 +297,8 @@ impl Logs {
             return;
         }
         self.requests.remove(&data.request);
-        if data.data.len() > limits::LOG_PIECE_BYTES as usize {
-            data.data.truncate(limits::LOG_PIECE_BYTES as usize);
+        if data.data.len() > limits::MAX_LOG_PIECE_BYTES as usize {
+            data.data.truncate(limits::MAX_LOG_PIECE_BYTES as usize);
             data.end = false;
         }
         self.stirred.insert(call);

@@ -11,14 +11,14 @@ use proto::{
 
 use crate::{
     auth::access::subject_of,
-    calls::Asker,
+    calls::CallOrigin,
     jobs::{requests::stamp, submission::duration_ms},
 };
 
 /// Reads rows of `function(Request { fields }) => Command { fields };`, for requests that the rules alone check.
 macro_rules! commands {
     ($($function:ident($asked:ident { $($field:ident),* }) => $command:ident { $($given:tt)* };)*) => {$(
-        pub(crate) fn $function(asker: &Asker, mut asked: v1::$asked) -> Command {
+        pub(crate) fn $function(asker: &CallOrigin, mut asked: v1::$asked) -> Command {
             let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
             let v1::$asked { $($field,)* .. } = asked;
             Command::$command($command { request, $($given)* })
@@ -42,7 +42,7 @@ commands! {
     set_revocation(SetRevocationRequest { subject, lifted }) => SetRevocation { subject: subject_of(&subject), lifted };
 }
 
-pub(crate) fn set_job(asker: &Asker, mut asked: v1::SetJobRequest) -> Result<Command, Refusal> {
+pub(crate) fn set_job(asker: &CallOrigin, mut asked: v1::SetJobRequest) -> Result<Command, Refusal> {
     Ok(Command::SetJob(SetJob {
         request: stamp(asker, &mut asked, |asked| &mut asked.request_id),
         job_id: asked.job_id,
@@ -55,13 +55,13 @@ pub(crate) fn set_job(asker: &Asker, mut asked: v1::SetJobRequest) -> Result<Com
     }))
 }
 
-pub(crate) fn set_fair_share(asker: &Asker, mut asked: v1::SetFairShareRequest) -> Result<Command, Refusal> {
+pub(crate) fn set_fair_share(asker: &CallOrigin, mut asked: v1::SetFairShareRequest) -> Result<Command, Refusal> {
     let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
     let half_life_ms = duration_ms(asked.half_life.as_ref(), "half_life")?.unwrap_or_default();
     Ok(Command::SetFairShare(SetFairShare { request, half_life_ms }))
 }
 
-pub(crate) fn set_pool(asker: &Asker, mut asked: v1::SetPoolRequest) -> Result<Command, Refusal> {
+pub(crate) fn set_pool(asker: &CallOrigin, mut asked: v1::SetPoolRequest) -> Result<Command, Refusal> {
     let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
     let v1::SetPoolRequest { name, settings, create, .. } = asked;
     let v1::PoolSettings { min, max, idle, boot, machine, groups, prices, backlog, labels, metrics, auto_idle } =
@@ -86,7 +86,7 @@ pub(crate) fn set_pool(asker: &Asker, mut asked: v1::SetPoolRequest) -> Result<C
     }))
 }
 
-pub(crate) fn set_history(asker: &Asker, mut asked: v1::SetHistoryRequest) -> Result<Command, Refusal> {
+pub(crate) fn set_history(asker: &CallOrigin, mut asked: v1::SetHistoryRequest) -> Result<Command, Refusal> {
     let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
     let keep_ms = duration_ms(asked.keep.as_ref(), "keep")?;
     Ok(Command::SetHistory(SetHistory { request, keep_ms, keep_jobs: asked.keep_jobs }))

@@ -10,12 +10,12 @@ const PAUSE_MS: u64 = 250;
 
 /// The position up to which this coordinator has sent the outbox.
 #[derive(Debug, Default)]
-pub(crate) struct Sent {
+pub(crate) struct OutboxCursor {
     position: u64,
     not_before_ms: u64,
 }
 
-impl Sent {
+impl OutboxCursor {
     /// All ends below this position were sent. That stays true in every later term.
     pub(crate) fn advance(&mut self, position: u64) {
         self.position = self.position.max(position);

@@ -12,7 +12,7 @@ use scheduler::{End, Event, State};
 
 use crate::{
     auth::authorization::{Action, Rights},
-    calls::Asker,
+    calls::CallOrigin,
     jobs::staging,
     limits,
     refusal::{self, invalid},
@@ -53,7 +53,7 @@ impl Reports {
 
 impl Progress {
     /// Takes a task's report. Its worker was found to hold the attempt in this same step.
-    pub(crate) fn report(&mut self, asker: &Asker, request: &ReportProgressRequest) -> Result<Response, Refusal> {
+    pub(crate) fn report(&mut self, asker: &CallOrigin, request: &ReportProgressRequest) -> Result<Response, Refusal> {
         let Some(task) = asker.parent else {
             let (message, hint) = ("only a task has progress to report", "call this from inside a task");
             return Err(refusal::refusal(refusal::Code::FailedPrecondition, ErrorReason::NotATask, message, hint));
@@ -82,11 +82,11 @@ impl Progress {
         &self,
         state: &State,
         sessions: &Sessions,
-        asker: &Asker,
+        asker: &CallOrigin,
         request: &ListProgressRequest,
     ) -> Result<Response, Refusal> {
-        if request.job_ids.len() > limits::PAGE_SIZE {
-            let message = format!("{} jobs, {} at most", request.job_ids.len(), limits::PAGE_SIZE);
+        if request.job_ids.len() > limits::MAX_PAGE_SIZE {
+            let message = format!("{} jobs, {} at most", request.job_ids.len(), limits::MAX_PAGE_SIZE);
             return Err(invalid("job_ids", message, "ask in several calls"));
         }
         let rights = Rights::of(state, &asker.caller);

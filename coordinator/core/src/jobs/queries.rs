@@ -12,7 +12,7 @@ use scheduler::{Holdings, JobFilter, State, Visibility};
 
 use crate::{
     auth::authorization::{Action, Rights},
-    calls::Asker,
+    calls::CallOrigin,
     core::context::Context,
     history::History,
     jobs::{
@@ -25,7 +25,11 @@ use crate::{
     workers::sessions::Sessions,
 };
 
-pub(crate) fn get_queue(context: &Context, asker: &Asker, request: &v1::GetQueueRequest) -> Result<Response, Refusal> {
+pub(crate) fn get_queue(
+    context: &Context,
+    asker: &CallOrigin,
+    request: &v1::GetQueueRequest,
+) -> Result<Response, Refusal> {
     let hint = "see the queues with `millgrid queue ls`";
     let missing = || refusal::not_found("name", format!("queue `{}` doesn't exist", request.name), hint);
     let mut queue = context.state().queue(&request.name).ok_or_else(missing)?;
@@ -33,7 +37,7 @@ pub(crate) fn get_queue(context: &Context, asker: &Asker, request: &v1::GetQueue
     let uses = context.state().uses_of(&queue.name);
     queue.uses = uses.filter(|one| rights.may(Action::Read, (&one.owner, &queue.name))).collect();
     queue.uses.sort_by_key(|one| Reverse((one.cpu_milli, one.running, one.queued)));
-    queue.uses.truncate(limits::OWNERS_OF_A_QUEUE);
+    queue.uses.truncate(limits::MAX_LISTED_OWNERS);
     Ok(Response::Queue(queue))
 }
 
@@ -85,7 +89,7 @@ fn with_certificate(sessions: &Sessions, mut worker: v1::Worker) -> v1::Worker {
 pub(crate) fn get_job(
     context: &Context,
     history: &History,
-    asker: &Asker,
+    asker: &CallOrigin,
     request: &v1::GetJobRequest,
 ) -> Result<Response, Refusal> {
     let id = if request.last {
@@ -121,7 +125,7 @@ pub(crate) fn explain(
     context: &Context,
     history: &History,
     (sessions, needs): (&Sessions, &Needs),
-    asker: &Asker,
+    asker: &CallOrigin,
     request: &v1::ExplainJobRequest,
 ) -> Result<Response, Refusal> {
     let state = history.state_for(context, asker.call, request.job_id);
@@ -144,9 +148,13 @@ pub(crate) fn explain(
 }
 
 /// A dry run of a submit, with the same checks. Blobs and archives need not be stored.
-pub(crate) fn plan_jobs(context: &Context, asker: &Asker, request: v1::PlanJobsRequest) -> Result<Response, Refusal> {
+pub(crate) fn plan_jobs(
+    context: &Context,
+    asker: &CallOrigin,
+    request: v1::PlanJobsRequest,
+) -> Result<Response, Refusal> {
     // The fixed cost of a job equals that of checking 500 workers.
-    let most = (limits::PLAN_LOOKS / (context.state().sessions().len() + 500)).max(1);
+    let most = (limits::MAX_PLAN_CHECKS / (context.state().sessions().len() + 500)).max(1);
     if request.specs.len() > most {
         let message =
             format!("{} jobs in one request, {most} at most with this number of workers", request.specs.len());
@@ -169,7 +177,7 @@ pub(crate) fn plan_jobs(context: &Context, asker: &Asker, request: v1::PlanJobsR
 }
 
 fn page_size(asked: u32, default: usize) -> usize {
-    if asked == 0 { default } else { (asked as usize).min(limits::PAGE_SIZE) }
+    if asked == 0 { default } else { (asked as usize).min(limits::MAX_PAGE_SIZE) }
 }
 
 /// Removes repeated states, since every job or task is compared with the whole list.
@@ -211,7 +219,7 @@ pub(crate) fn list_owners(context: &Context) -> Response {
         })
         .collect();
     owners.sort_by_key(|owner| Reverse((owner.unended_tasks, owner.job_bytes + owner.blob_bytes)));
-    owners.truncate(limits::PAGE_SIZE);
+    owners.truncate(limits::MAX_PAGE_SIZE);
     Response::ListOwners(v1::ListOwnersResponse { owners })
 }
 
@@ -219,7 +227,7 @@ pub(crate) fn list_owners(context: &Context) -> Response {
 pub(crate) fn list_jobs(
     context: &mut Context,
     history: &mut History,
-    asker: &Asker,
+    asker: &CallOrigin,
     request: &v1::ListJobsRequest,
 ) -> Result<(), Refusal> {
     let sight = Rights::of(context.state(), &asker.caller).sight(Action::See);
@@ -281,7 +289,7 @@ pub(crate) fn wall_ms(time: &proto::Timestamp) -> i64 {
 pub(crate) fn list_tasks(
     context: &Context,
     history: &History,
-    asker: &Asker,
+    asker: &CallOrigin,
     request: &v1::ListTasksRequest,
 ) -> Result<Response, Refusal> {
     let state = history.state_for(context, asker.call, request.job_id);
@@ -290,7 +298,7 @@ pub(crate) fn list_tasks(
     let selection = select(request.job_id, ranges, &request.ranges)?;
     let states = distinct(request.states());
     let from = page_start(&request.page_token)?.unwrap_or(0);
-    let limit = page_size(request.page_size, limits::PAGE_SIZE);
+    let limit = page_size(request.page_size, limits::MAX_PAGE_SIZE);
     let (mut tasks, mut next) =
         state.tasks(request.job_id, &selection, &states, request.attempts, from, limit).ok_or_else(missing)?;
     // Rows are as private as the job's environment.
@@ -306,7 +314,7 @@ pub(crate) fn list_tasks(
 pub(crate) fn list_outputs(
     context: &Context,
     history: &History,
-    asker: &Asker,
+    asker: &CallOrigin,
     request: &v1::ListOutputsRequest,
 ) -> Result<Response, Refusal> {
     let state = history.state_for(context, asker.call, request.job_id);
@@ -314,7 +322,7 @@ pub(crate) fn list_outputs(
     let ranges = state.ranges(request.job_id).ok_or_else(missing)?;
     let selection = select(request.job_id, ranges, &request.ranges)?;
     let from = page_start(&request.page_token)?.unwrap_or(0);
-    let limit = page_size(request.page_size, limits::PAGE_SIZE);
+    let limit = page_size(request.page_size, limits::MAX_PAGE_SIZE);
     let succeeded = [v1::TaskState::Succeeded];
     let (ordinals, next) = state.ordinals(request.job_id, &selection, &succeeded, from, limit).ok_or_else(missing)?;
     let (mut objects, mut stored) = (Vec::new(), Vec::new());
@@ -362,7 +370,7 @@ fn stored_manifest(
 }
 
 pub(crate) fn list_workers(context: &Context, sessions: &Sessions, request: &v1::ListWorkersRequest) -> Response {
-    let limit = page_size(request.page_size, limits::PAGE_SIZE);
+    let limit = page_size(request.page_size, limits::MAX_PAGE_SIZE);
     // No worker has an empty name.
     let mut workers = context.state().workers(&request.page_token, limit + 1);
     let more = workers.len() > limit;

@@ -10,22 +10,22 @@ use crate::{
 };
 
 /// The cost of one submit: token buckets count in thousandths of a submit.
-const WHOLE: u64 = 1_000;
+const SUBMIT_COST: u64 = 1_000;
 /// From this number of buckets on, those unused for a second are dropped.
-const REMEMBERED: usize = 1_000;
+const PRUNE_THRESHOLD: usize = 1_000;
 
 /// Token buckets of recent submitters, by queue and owner. Only the leader uses them; they are not replicated.
 #[derive(Debug, Default)]
-pub(crate) struct Paces(BTreeMap<(String, String), Pace>);
+pub(crate) struct SubmitRateLimiter(BTreeMap<(String, String), TokenBucket>);
 
 #[derive(Debug)]
-struct Pace {
+struct TokenBucket {
     left: u64,
     /// Local time of the last refill.
     at_ms: u64,
 }
 
-impl Paces {
+impl SubmitRateLimiter {
     /// Counts a submit of an owner into these queues, or refuses it.
     pub(crate) fn take(&mut self, context: &Context, owner: &str, queues: BTreeSet<&str>) -> Result<(), Refusal> {
         queues.into_iter().try_for_each(|queue| {
@@ -40,17 +40,17 @@ impl Paces {
     }
 
     fn has_room(&mut self, queue: &str, owner: &str, most: u64, now_ms: u64) -> bool {
-        if self.0.len() >= REMEMBERED {
+        if self.0.len() >= PRUNE_THRESHOLD {
             self.0.retain(|_, pace| now_ms.saturating_sub(pace.at_ms) < 1_000);
         }
         let pace = self.0.entry((queue.to_owned(), owner.to_owned()));
-        let pace = pace.or_insert(Pace { left: most * WHOLE, at_ms: now_ms });
+        let pace = pace.or_insert(TokenBucket { left: most * SUBMIT_COST, at_ms: now_ms });
         // A rate of `most` submits a second is `most` thousandths a millisecond.
         let grown = now_ms.saturating_sub(pace.at_ms).saturating_mul(most);
-        pace.left = pace.left.saturating_add(grown).min(most * WHOLE);
+        pace.left = pace.left.saturating_add(grown).min(most * SUBMIT_COST);
         pace.at_ms = now_ms;
-        let has_room = pace.left >= WHOLE;
-        pace.left -= if has_room { WHOLE } else { 0 };
+        let has_room = pace.left >= SUBMIT_COST;
+        pace.left -= if has_room { SUBMIT_COST } else { 0 };
         has_room
     }
 }
@@ -61,7 +61,7 @@ mod tests {
 
     #[test]
     fn so_many_at_once_and_then_at_that_pace() {
-        let mut paces = Paces::default();
+        let mut paces = SubmitRateLimiter::default();
         let mut taken = |owner: &str, now_ms: u64| (0..10).filter(|_| paces.has_room("q", owner, 4, now_ms)).count();
         assert_eq!((taken("ann", 0), taken("bob", 0)), (4, 4));
         assert_eq!((taken("ann", 249), taken("ann", 250), taken("ann", 1_250)), (0, 1, 4));
@@ -70,8 +70,8 @@ mod tests {
 
     #[test]
     fn who_has_not_submitted_for_a_second_is_forgotten() {
-        let mut paces = Paces::default();
-        (0..REMEMBERED).for_each(|one| assert!(paces.has_room("q", &one.to_string(), 1, 0)));
+        let mut paces = SubmitRateLimiter::default();
+        (0..PRUNE_THRESHOLD).for_each(|one| assert!(paces.has_room("q", &one.to_string(), 1, 0)));
         assert!(paces.has_room("q", "ann", 1, 1_000) && paces.0.len() == 1);
     }
 }

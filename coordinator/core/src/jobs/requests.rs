@@ -15,11 +15,11 @@ use scheduler::{Feature, State};
 
 use crate::{
     auth::authorization::{Action, Permission, Rights},
-    calls::Asker,
+    calls::CallOrigin,
     core::context::Context,
-    jobs::{archives, rate_limit::Paces, submission},
+    jobs::{archives, rate_limit::SubmitRateLimiter, submission},
     limits,
-    raft::{consistency::Marks, proposals::Waiter},
+    raft::{consistency::ConsistencyChecker, proposals::Waiter},
     refusal::{self, invalid},
     workers::grants::Specs,
 };
@@ -32,8 +32,8 @@ pub(crate) fn alone(request: v1::SubmitJobRequest) -> Result<v1::SubmitJobsReque
 
 pub(crate) fn submit(
     context: &mut Context,
-    (marks, paces): (&Marks, &mut Paces),
-    asker: &Asker,
+    (marks, paces): (&ConsistencyChecker, &mut SubmitRateLimiter),
+    asker: &CallOrigin,
     request: v1::SubmitJobsRequest,
 ) -> Result<Command, Refusal> {
     let mut command = submission(context, (marks, paces), asker, request)?;
@@ -43,7 +43,7 @@ pub(crate) fn submit(
 
 /// Sends the jobs of a submit that is too large for an entry ahead of it.
 fn store_parts(context: &mut Context, owner: &str, submit: &mut SubmitJobs) -> Result<(), Refusal> {
-    if submit.encoded_len() <= limits::COMMAND_BYTES {
+    if submit.encoded_len() <= limits::MAX_COMMAND_BYTES {
         return Ok(());
     }
     let mut part = JobSubmissions::default();
@@ -52,7 +52,7 @@ fn store_parts(context: &mut Context, owner: &str, submit: &mut SubmitJobs) -> R
     for job in std::mem::take(&mut submit.jobs) {
         // Tag and length of the job within its part.
         let size = job.encoded_len() + 8;
-        if bytes + size > limits::PART_BYTES && !part.jobs.is_empty() {
+        if bytes + size > limits::MAX_PART_BYTES && !part.jobs.is_empty() {
             parts.push(std::mem::take(&mut part));
             bytes = 0;
         }
@@ -83,8 +83,8 @@ fn store_parts(context: &mut Context, owner: &str, submit: &mut SubmitJobs) -> R
 
 fn submission(
     context: &Context,
-    (marks, paces): (&Marks, &mut Paces),
-    asker: &Asker,
+    (marks, paces): (&ConsistencyChecker, &mut SubmitRateLimiter),
+    asker: &CallOrigin,
     mut request: v1::SubmitJobsRequest,
 ) -> Result<SubmitJobs, Refusal> {
     let mut effort = Effort::of_a_request();
@@ -102,10 +102,12 @@ fn submission(
     let bytes = command.encoded_len();
     // A single job can't be split: it must fit into an entry.
     let largest = command.jobs.iter().map(JobSubmission::encoded_len).max().unwrap_or_default();
-    if bytes > limits::SUBMIT_BYTES || (bytes > limits::COMMAND_BYTES && largest > limits::PART_BYTES) {
-        let message = match bytes > limits::SUBMIT_BYTES {
-            true => format!("the jobs take {bytes} bytes, {} at most", limits::SUBMIT_BYTES),
-            false => format!("one job takes {largest} bytes, {} at most in a submit of this size", limits::PART_BYTES),
+    if bytes > limits::MAX_SUBMIT_BYTES || (bytes > limits::MAX_COMMAND_BYTES && largest > limits::MAX_PART_BYTES) {
+        let message = match bytes > limits::MAX_SUBMIT_BYTES {
+            true => format!("the jobs take {bytes} bytes, {} at most", limits::MAX_SUBMIT_BYTES),
+            false => {
+                format!("one job takes {largest} bytes, {} at most in a submit of this size", limits::MAX_PART_BYTES)
+            }
         };
         return Err(invalid("specs", message, "split them into several submits; put large scripts on S3"));
     }
@@ -145,8 +147,8 @@ fn put_blob(state: &State, owner: &str, data: Bytes) -> Command {
 
 pub(crate) fn upload_blob(
     context: &Context,
-    marks: &Marks,
-    asker: &Asker,
+    marks: &ConsistencyChecker,
+    asker: &CallOrigin,
     request: v1::UploadBlobRequest,
 ) -> Result<Command, Refusal> {
     marks.check_new_work(context)?;
@@ -160,7 +162,11 @@ pub(crate) fn upload_blob(
     Ok(put_blob(context.state(), &asker.caller.name, request.data))
 }
 
-pub(crate) fn cancel(context: &Context, asker: &Asker, mut request: v1::CancelJobRequest) -> Result<Command, Refusal> {
+pub(crate) fn cancel(
+    context: &Context,
+    asker: &CallOrigin,
+    mut request: v1::CancelJobRequest,
+) -> Result<Command, Refusal> {
     if request.reason.len() > proto::limits::REASON_BYTES {
         let message = format!("the reason has more than {} bytes", proto::limits::REASON_BYTES);
         return Err(invalid("reason", message, "shorten it"));
@@ -184,7 +190,7 @@ pub(crate) fn cancel(context: &Context, asker: &Asker, mut request: v1::CancelJo
 pub(crate) fn retry(
     context: &Context,
     specs: &mut Specs,
-    asker: &Asker,
+    asker: &CallOrigin,
     mut request: v1::RetryJobRequest,
 ) -> Result<Command, Refusal> {
     if let Some(changed) = &request.resources {
@@ -214,7 +220,7 @@ pub(crate) fn retry(
     }))
 }
 
-pub(crate) fn requeue(context: &Context, asker: &Asker, asked: v1::RequeueJobRequest) -> Result<Command, Refusal> {
+pub(crate) fn requeue(context: &Context, asker: &CallOrigin, asked: v1::RequeueJobRequest) -> Result<Command, Refusal> {
     let tasks = selected(context.state(), asked.job_id, &asked.ranges)?;
     // Without this marker, the content would equal that of a cancel or a retry.
     let content = v1::RequeueJobRequest { request_id: "requeue".to_owned(), ..asked };
@@ -244,12 +250,12 @@ fn selected(state: &State, job: u64, ranges: &[IndexRange]) -> Result<Vec<proto:
     })
 }
 
-pub(crate) fn set_hold(asker: &Asker, request_id: String, job_id: u64, hold: bool) -> Command {
+pub(crate) fn set_hold(asker: &CallOrigin, request_id: String, job_id: u64, hold: bool) -> Command {
     let content = v1::HoldJobRequest { request_id: hold.to_string(), job_id };
     Command::SetHold(SetHold { request: Some(stamp_as(asker, request_id, &content)), job_id, hold })
 }
 
-pub(crate) fn remove(context: &mut Context, asker: &Asker, asked: v1::RemoveJobRequest) -> Result<(), Refusal> {
+pub(crate) fn remove(context: &mut Context, asker: &CallOrigin, asked: v1::RemoveJobRequest) -> Result<(), Refusal> {
     let job_id = asked.job_id;
     // Without this marker, the content would equal that of a cancel or a retry.
     let content = v1::RemoveJobRequest { request_id: "remove".to_owned(), job_id };
@@ -273,12 +279,12 @@ pub(crate) fn select(
 }
 
 /// The caller, request id and payload hash by which a repeat is recognized. The id is taken out of the request.
-pub(crate) fn stamp<M: Wire>(asker: &Asker, asked: &mut M, id: fn(&mut M) -> &mut String) -> Option<Request> {
+pub(crate) fn stamp<M: Wire>(asker: &CallOrigin, asked: &mut M, id: fn(&mut M) -> &mut String) -> Option<Request> {
     let id = std::mem::take(id(asked));
     Some(stamp_as(asker, id, asked))
 }
 
-fn stamp_as(asker: &Asker, id: String, content: &impl Wire) -> Request {
+fn stamp_as(asker: &CallOrigin, id: String, content: &impl Wire) -> Request {
     let hash = blake3::hash(&content.encode_to_vec());
     let Caller { name, address, .. } = &asker.caller;
     Request { owner: name.clone(), id, payload_hash: Bytes::copy_from_slice(hash.as_bytes()), from: address.clone() }

@@ -18,7 +18,7 @@ pub(crate) fn fill(state: &State, spec: &JobSpec, ranges: &[IndexRange], tasks: 
     let (mut reader, mut row_bytes) = (RowReader::default(), 0);
     for (position, task) in tasks.iter_mut().enumerate() {
         let ordinal = proto::ranges::ordinal_of(ranges, task.index)?;
-        if row_bytes > limits::PAGE_ROW_BYTES || reader.split_bytes() > limits::PAGE_SPLIT_BYTES {
+        if row_bytes > limits::MAX_PAGE_ROW_BYTES || reader.split_bytes() > limits::MAX_PAGE_SPLIT_BYTES {
             tasks.truncate(position);
             return Some(ordinal);
         }

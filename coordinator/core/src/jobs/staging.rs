@@ -8,7 +8,7 @@ use crate::limits;
 
 /// Truncates and sanitizes a worker's staging reports.
 pub(crate) fn heard(mut staging: Vec<Staging>) -> Vec<Staging> {
-    staging.truncate(limits::STAGING_TOLD);
+    staging.truncate(limits::MAX_STAGING_REPORTS);
     for one in &mut staging {
         one.activity = line(&one.activity);
         one.trouble = line(&one.trouble);
@@ -18,7 +18,7 @@ pub(crate) fn heard(mut staging: Vec<Staging>) -> Vec<Staging> {
 
 /// Untrusted text as one short line without control characters.
 pub(crate) fn line(text: &str) -> String {
-    let text = &text[..text.floor_char_boundary(limits::STAGING_BYTES)];
+    let text = &text[..text.floor_char_boundary(limits::MAX_STAGING_TEXT_BYTES)];
     text.chars().map(|letter| if letter.is_control() { ' ' } else { letter }).collect()
 }
 
@@ -31,7 +31,7 @@ pub(crate) fn explain<'a>(
     explanation: &mut Explanation,
 ) {
     let sentences = said.filter_map(|(session, one)| sentence(state, ordinal, session, one));
-    for sentence in sentences.take(limits::STAGING_EXPLAINED) {
+    for sentence in sentences.take(limits::MAX_EXPLAINED_STAGINGS) {
         explanation.summary.push_str("; ");
         explanation.summary.push_str(&sentence);
     }
@@ -45,7 +45,10 @@ pub(crate) fn sentences<'a>(
 ) -> Vec<String> {
     let index_of = |one: &Staging| one.attempt.and_then(|key| state.index_of(key.job_id, key.ordinal));
     let asked = said.filter(|(_, one)| index.is_none() || index_of(one) == index);
-    asked.filter_map(|(session, one)| sentence(state, None, session, one)).take(limits::STAGING_EXPLAINED).collect()
+    asked
+        .filter_map(|(session, one)| sentence(state, None, session, one))
+        .take(limits::MAX_EXPLAINED_STAGINGS)
+        .collect()
 }
 
 /// One report as a sentence; `None` if it is about another task, or one that this worker doesn't hold.

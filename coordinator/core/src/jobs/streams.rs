@@ -13,19 +13,19 @@ use proto::{
     ranges::Effort,
     v1::{JobSpec, StreamJobsRequest, StreamJobsResponse, stream_jobs_response},
 };
-use scheduler::{Decided, Outcome, Rejection};
+use scheduler::{Outcome, Rejection, StreamDecision};
 
 use crate::{
     auth::{
         access,
         authorization::{Permission, Rights},
     },
-    calls::Asker,
+    calls::CallOrigin,
     core::context::Context,
-    jobs::{rate_limit::Paces, submission},
+    jobs::{rate_limit::SubmitRateLimiter, submission},
     limits,
     messages::CallId,
-    raft::{consistency::Marks, proposals::Waiter},
+    raft::{consistency::ConsistencyChecker, proposals::Waiter},
     refusal::{self, invalid},
 };
 
@@ -36,7 +36,7 @@ pub(crate) struct Streams(BTreeMap<CallId, Connection>);
 /// One connection of a stream. It lives as long as its call.
 #[derive(Debug)]
 struct Connection {
-    asker: Asker,
+    asker: CallOrigin,
     /// The stream's id; empty until the first message.
     id: String,
     /// Number of the next job.
@@ -53,7 +53,7 @@ impl Streams {
     }
 
     /// A stream has begun; its first message says which one it is.
-    pub(crate) fn connected(&mut self, asker: Asker) {
+    pub(crate) fn connected(&mut self, asker: CallOrigin) {
         self.0.insert(asker.call, Connection { asker, id: String::new(), next: 0 });
     }
 
@@ -61,8 +61,8 @@ impl Streams {
     pub(crate) fn message(
         &mut self,
         context: &mut Context,
-        marks: &Marks,
-        paces: &mut Paces,
+        marks: &ConsistencyChecker,
+        paces: &mut SubmitRateLimiter,
         call: CallId,
         message: StreamJobsRequest,
     ) {
@@ -120,11 +120,11 @@ impl Streams {
                 }
             }
             let mut size = item.encoded_len();
-            if size > limits::STREAM_JOB_BYTES {
+            if size > limits::MAX_STREAM_JOB_BYTES {
                 item = refused(too_large(size));
                 size = item.encoded_len();
             }
-            if bytes + size > limits::STREAM_COMMAND_BYTES && !command.items.is_empty() {
+            if bytes + size > limits::MAX_STREAM_COMMAND_BYTES && !command.items.is_empty() {
                 let items = std::mem::take(&mut command.items);
                 let first_sequence = command.first_sequence;
                 command.first_sequence += items.len() as u64;
@@ -142,7 +142,7 @@ impl Streams {
 }
 
 /// Validates one job of a stream. An invalid job keeps its number and is refused without affecting the others.
-fn item(context: &Context, spec: JobSpec, asker: &Asker, effort: &mut Effort) -> stream_jobs::Item {
+fn item(context: &Context, spec: JobSpec, asker: &CallOrigin, effort: &mut Effort) -> stream_jobs::Item {
     match check_rights(context, asker, &spec).and_then(|()| submission::admit(spec, context, Some(asker), effort)) {
         Ok(job) => stream_jobs::Item { item: Some(stream_jobs::item::Item::Job(job)) },
         Err(why) => refused(why),
@@ -150,7 +150,7 @@ fn item(context: &Context, spec: JobSpec, asker: &Asker, effort: &mut Effort) ->
 }
 
 /// Rights may have changed since the stream began.
-fn check_rights(context: &Context, asker: &Asker, spec: &JobSpec) -> Result<(), Refusal> {
+fn check_rights(context: &Context, asker: &CallOrigin, spec: &JobSpec) -> Result<(), Refusal> {
     access::check_job(context, &asker.caller, spec)?;
     if asker.caller.grant.is_none() {
         return Ok(());
@@ -205,19 +205,19 @@ fn refused(why: Refusal) -> stream_jobs::Item {
 }
 
 fn too_large(bytes: usize) -> Refusal {
-    let message = format!("the job takes {bytes} bytes, {} at most", limits::STREAM_JOB_BYTES);
+    let message = format!("the job takes {bytes} bytes, {} at most", limits::MAX_STREAM_JOB_BYTES);
     invalid("specs", message, "put large scripts and tables on S3 and stage them in with `--in`")
 }
 
-fn response(sequence: u64, decided: Vec<Decided>) -> StreamJobsResponse {
+fn response(sequence: u64, decided: Vec<StreamDecision>) -> StreamJobsResponse {
     let mut response = StreamJobsResponse { sequence, ..StreamJobsResponse::default() };
     for one in decided {
         match one {
-            Decided::Jobs { first, count, job } => {
+            StreamDecision::Jobs { first, count, job } => {
                 let accepted = stream_jobs_response::Accepted { first_sequence: first, count, first_job_id: job };
                 response.accepted.push(accepted);
             }
-            Decided::Refused { sequence, refusal } => {
+            StreamDecision::Refused { sequence, refusal } => {
                 let Refusal { code, reason, message, hint, field } = refusal.as_ref().clone();
                 response.refused.push(stream_jobs_response::Refused { sequence, code, reason, message, hint, field });
             }

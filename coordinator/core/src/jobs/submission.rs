@@ -22,7 +22,7 @@ use proto::{
 use self::path::check_path;
 use crate::{
     auth::authorization,
-    calls::Asker,
+    calls::CallOrigin,
     core::context::Context,
     jobs::{archives, delay, reuse},
     refusal::{self, invalid},
@@ -35,7 +35,7 @@ const PLACEHOLDERS: [&str; 4] = ["index", "job", "attempt", proto::task_id::PLAC
 pub(crate) fn admit(
     spec: JobSpec,
     context: &Context,
-    asker: Option<&Asker>,
+    asker: Option<&CallOrigin>,
     effort: &mut Effort,
 ) -> Result<JobSubmission, Refusal> {
     let job = admit_any_size(spec, context, asker, effort)?;
@@ -47,7 +47,7 @@ pub(crate) fn admit(
 pub(crate) fn admit_any_size(
     mut spec: JobSpec,
     context: &Context,
-    asker: Option<&Asker>,
+    asker: Option<&CallOrigin>,
     effort: &mut Effort,
 ) -> Result<JobSubmission, Refusal> {
     if let Some(message) = NewField::of(&spec).and_then(|field| field.problem(context.state().rules_version())) {
@@ -103,12 +103,12 @@ pub(crate) fn check_feasible(
 pub(crate) fn read(
     mut spec: JobSpec,
     grid_prefix: &str,
-    asker: Option<&Asker>,
+    asker: Option<&CallOrigin>,
     effort: &mut Effort,
 ) -> Result<JobSubmission, Refusal> {
     // These two fields are always overwritten, so that a submitter can't forge them.
     spec.parent = asker.and_then(|asker| asker.parent);
-    spec.grant = asker.map(|asker| authorization::grounds_of(&asker.caller)).unwrap_or_default();
+    spec.grant = asker.map(|asker| authorization::encoded_grant(&asker.caller)).unwrap_or_default();
     if spec.takes_input && spec.array.is_some() {
         let message = "the tasks of an array can't share one standard input";
         return Err(invalid("takes_input", message, "give them files, `--in`, or rows, `--each-line`"));

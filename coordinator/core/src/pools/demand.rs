@@ -12,7 +12,7 @@ use proto::{
 use scheduler::{Deferred, Demand, GangDemand};
 
 use super::{
-    status::{Look, tell},
+    status::{PoolEvaluation, tell},
     stuck::Stuck,
     wake::Wake,
 };
@@ -23,19 +23,19 @@ use crate::{
 };
 
 /// The lower bound on a machine's assumed boot time.
-const LEAST_BOOT_MS: u64 = 1_000;
+const MIN_BOOT_MS: u64 = 1_000;
 /// The least idle time before a machine is retired, so that the logs of its last task get stored.
-const LEAST_IDLE_MS: u64 = 5_000;
+const MIN_IDLE_MS: u64 = 5_000;
 /// The most machines that a pool requests in one evaluation; the next evaluation follows soon.
-const AT_ONCE: u32 = 500;
-/// Planner steps after which an evaluation turns to no further group.
-const LOOK_STEPS: usize = 2_000;
+const MAX_MACHINES_PER_EVALUATION: u32 = 500;
+/// Planner steps after which an evaluation skips the remaining groups.
+const MAX_EVALUATION_STEPS: usize = 2_000;
 /// A job that has waited for so many times the pool's backlog is overdue in a pool of any size.
 const OVERDUE_BACKLOGS: u64 = 15;
 /// The back-off of a group after one of its machines failed to start.
-pub(super) const REST_MS: u64 = 30_000;
+pub(super) const BACKOFF_MS: u64 = 30_000;
 /// The longest back-off; the back-off doubles with each further failed start.
-pub(super) const LONGEST_REST_MS: u64 = 240_000;
+pub(super) const MAX_BACKOFF_MS: u64 = 240_000;
 /// Decisions that are kept of a pool.
 const DECISIONS: usize = 20;
 /// CloudWatch's shortest period for an alarm.
@@ -46,7 +46,7 @@ const PERIOD_MS: u64 = 10_000;
 pub(crate) struct Needs {
     /// The log time since which each machine's worker has been idle.
     idle_since_ms: BTreeMap<String, u64>,
-    by_name: BTreeMap<String, Known>,
+    by_name: BTreeMap<String, PoolRecord>,
     round: Round,
     /// The needs of multi-node jobs, as of this look.
     gangs: GangDemand,
@@ -54,7 +54,7 @@ pub(crate) struct Needs {
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct PoolRecord {
     decisions: VecDeque<PoolDecision>,
     /// Machines that are busy or starting.
     taken: u32,
@@ -96,9 +96,9 @@ struct Round {
     deferred: Vec<Deferred>,
 }
 
-/// Machines that a group is to get.
+/// The machines that a group still needs.
 #[derive(Debug, Clone, Copy)]
-struct Lack {
+struct GroupShortfall {
     more: u32,
     /// The part of `more` that is for queued tasks; the rest fill the pool's minimum.
     wanted: u32,
@@ -123,14 +123,14 @@ impl Needs {
     }
 
     /// Grows the first group that lacks machines. Returns false if it has looked at all, and none does.
-    pub(super) fn grow_one(&mut self, context: &mut Context, heard: &BTreeSet<u64>, looks: &[Look]) -> bool {
+    pub(super) fn grow_one(&mut self, context: &mut Context, heard: &BTreeSet<u64>, looks: &[PoolEvaluation]) -> bool {
         let groups = looks.iter().flat_map(|look| look.terms.groups.iter().map(move |group| (look, &*group.name)));
         let Round { next: first, is_repeated, deferred, .. } = std::mem::take(&mut self.round);
         if first > 0 {
             self.round.deferred = deferred;
         }
         for (next, (look, group)) in groups.enumerate().skip(first) {
-            if self.round.steps >= LOOK_STEPS {
+            if self.round.steps >= MAX_EVALUATION_STEPS {
                 (self.round.next, self.round.is_repeated) = (next, is_repeated);
                 return true;
             }
@@ -153,8 +153,13 @@ impl Needs {
     }
 
     /// The number of a group's machines that the queued tasks could use, if they are worth their start.
-    fn lack(&mut self, context: &Context, heard: &BTreeSet<u64>, (look, group): (&Look, &str)) -> Option<Lack> {
-        let Look { name, terms, machines, .. } = look;
+    fn lack(
+        &mut self,
+        context: &Context,
+        heard: &BTreeSet<u64>,
+        (look, group): (&PoolEvaluation, &str),
+    ) -> Option<GroupShortfall> {
+        let PoolEvaluation { name, terms, machines, .. } = look;
         let (state, now_ms, count) = (context.state(), context.now_ms(), look.count());
         let known = self.by_name.entry(name.clone()).or_default();
         known.taken = look.taken();
@@ -163,7 +168,7 @@ impl Needs {
         let room = terms.max.saturating_sub(machines.len() as u32 + self.gangs.held.get(name).unwrap_or(&0));
         let demand = match room == 0 || state.backlog().queued_tasks == 0 {
             true => Demand::default(),
-            false => state.demand(heard, &self.round.deferred, name, group, room.min(AT_ONCE)),
+            false => state.demand(heard, &self.round.deferred, name, group, room.min(MAX_MACHINES_PER_EVALUATION)),
         };
         self.round.steps += demand.steps;
         let needs_publisher = count == 0 && heard.is_empty() && state.has_orphans();
@@ -172,7 +177,7 @@ impl Needs {
         known.useful.insert(group.to_owned(), useful);
         let is_short = known.useful.values().any(|useful| *useful > 0);
         known.short_since_ms = if is_short { known.short_since_ms.or(Some(now_ms)) } else { None };
-        let boot_ms = terms.boot_ms.max(LEAST_BOOT_MS);
+        let boot_ms = terms.boot_ms.max(MIN_BOOT_MS);
         // Estimates may be wrong: after a shortage of two boot times, overdue jobs get their machines.
         let waited_ms = known.short_since_ms.map_or(u64::MAX, |since_ms| since_ms.saturating_add(2 * boot_ms));
         let (waited, share_ms) = (now_ms >= waited_ms, boot_ms.max(terms.backlog_ms));
@@ -200,11 +205,16 @@ impl Needs {
                 self.wake.when_work_exceeds(context, (name, group), share_ms.saturating_mul(serving.into()));
             }
         }
-        (more > 0).then_some(Lack { more, wanted })
+        (more > 0).then_some(GroupShortfall { more, wanted })
     }
 
     /// Proposes to start the machines that a group lacks.
-    fn grow(&mut self, context: &mut Context, (look, group): (&Look, &str), Lack { more, wanted }: Lack) {
+    fn grow(
+        &mut self,
+        context: &mut Context,
+        (look, group): (&PoolEvaluation, &str),
+        GroupShortfall { more, wanted }: GroupShortfall,
+    ) {
         let (name, terms, count) = (&look.name, &look.terms, look.count());
         let known = self.by_name.entry(name.clone()).or_default();
         let first = context.state().next_machine();
@@ -223,7 +233,7 @@ impl Needs {
     }
 
     /// Retires machines that have been idle for long enough.
-    pub(super) fn shrink(&mut self, context: &mut Context, look: &Look, is_first_look: bool) {
+    pub(super) fn shrink(&mut self, context: &mut Context, look: &PoolEvaluation, is_first_look: bool) {
         let (terms, now_ms, mut count) = (&look.terms, context.log_ms(), look.count());
         let (least, idle_ms) = if count > terms.max {
             (terms.max, 0)
@@ -232,7 +242,7 @@ impl Needs {
         } else {
             (terms.min, terms.idle_ms)
         };
-        let patience_ms = idle_ms.max(LEAST_IDLE_MS);
+        let patience_ms = idle_ms.max(MIN_IDLE_MS);
         let mut idle = Vec::new();
         for machine in look.kept() {
             let is_awaited = machine.is_reserved || machine.session.is_some_and(|id| self.gangs.spared.contains(&id));
@@ -243,13 +253,13 @@ impl Needs {
             // A new leader goes by the log, or each election would start the wait anew. The log doesn't date every kind of end,
             // so the least wait is kept.
             let logged_ms = machine.worked_ms.max(machine.since_ms + terms.boot_ms);
-            let earliest_ms = if is_first_look { (now_ms + LEAST_IDLE_MS).saturating_sub(patience_ms) } else { now_ms };
+            let earliest_ms = if is_first_look { (now_ms + MIN_IDLE_MS).saturating_sub(patience_ms) } else { now_ms };
             let since_ms =
                 *self.idle_since_ms.entry(machine.name.clone()).or_insert(logged_ms.clamp(earliest_ms, now_ms));
             // A short task may have come and gone between two looks.
             let since_ms = since_ms.max(machine.worked_ms);
             let is_in_the_way = machine.draining && context.state().backlog().queued_tasks > 0;
-            let due_ms = since_ms.saturating_add(if is_in_the_way { LEAST_IDLE_MS } else { patience_ms });
+            let due_ms = since_ms.saturating_add(if is_in_the_way { MIN_IDLE_MS } else { patience_ms });
             if now_ms < due_ms {
                 self.wake.at(context.now_ms().saturating_add(due_ms - now_ms));
                 continue;
@@ -281,7 +291,7 @@ impl Needs {
     }
 
     /// Notes how many machines the next metrics ask for.
-    fn ask_policy(&mut self, context: &Context, look: &Look, more: u32) {
+    fn ask_policy(&mut self, context: &Context, look: &PoolEvaluation, more: u32) {
         let before = std::mem::replace(&mut self.by_name.entry(look.name.clone()).or_default().lacking, more);
         if more > before {
             let why = format!("the group's scaling policy is asked for {more} more");
@@ -291,7 +301,7 @@ impl Needs {
 
     /// Publishes at a leader's first look and at the start of each period of the wall clock. An election that is shorter than
     /// a period therefore leaves none without a value.
-    pub(super) fn publish(&mut self, context: &mut Context, look: &Look) {
+    pub(super) fn publish(&mut self, context: &mut Context, look: &PoolEvaluation) {
         let known = self.by_name.entry(look.name.clone()).or_default();
         let Some(group) = look.terms.groups.first().filter(|_| context.now_ms() >= known.publish_ms) else { return };
         known.publish_ms = context.now_ms() + PERIOD_MS - context.wall_ms().unsigned_abs() % PERIOD_MS;
@@ -303,7 +313,7 @@ impl Needs {
     }
 
     /// The fleet has published a pool's metrics. `trouble`: why they will bring no machines.
-    pub(super) fn published(&mut self, context: &Context, look: &Look, trouble: Option<String>) {
+    pub(super) fn published(&mut self, context: &Context, look: &PoolEvaluation, trouble: Option<String>) {
         if let Some(why) = &trouble {
             let reason = format!("the scaling policy can't start machines: {why}");
             self.decide(context, &look.name, (look.count(), look.count()), reason);
@@ -318,7 +328,7 @@ impl Needs {
         let rest_ms = known.rested_ms.entry(group.to_owned()).or_default();
         // Starts that were ordered together are one try.
         let factor = if known.rests.contains_key(group) { 1 } else { 2 };
-        *rest_ms = (*rest_ms * factor).clamp(REST_MS, LONGEST_REST_MS);
+        *rest_ms = (*rest_ms * factor).clamp(BACKOFF_MS, MAX_BACKOFF_MS);
         known.rests.insert(group.to_owned(), (now_ms + *rest_ms, why.to_owned()));
     }
 
@@ -331,14 +341,14 @@ impl Needs {
     }
 
     /// Notes that a group's starts are repeated without a back-off.
-    pub(super) fn retry(&mut self, context: &Context, look: &Look, group: &str, why: &str) {
+    pub(super) fn retry(&mut self, context: &Context, look: &PoolEvaluation, group: &str, why: &str) {
         let reason = format!("machines can't be started yet: {why}");
         self.decide(context, &look.name, (look.count(), look.count()), reason);
         self.by_name.entry(look.name.clone()).or_default().retried.insert(group.to_owned(), why.to_owned());
     }
 
     /// Notes why a group's instances fail after their start, or that they don't.
-    pub(super) fn listed(&mut self, context: &Context, look: &Look, group: &str, trouble: Option<String>) {
+    pub(super) fn listed(&mut self, context: &Context, look: &PoolEvaluation, group: &str, trouble: Option<String>) {
         let failing = &mut self.by_name.entry(look.name.clone()).or_default().failing;
         let Some(why) = trouble else { return drop(failing.remove(group)) };
         if failing.insert(group.to_owned(), why.clone()).as_ref() != Some(&why) {
@@ -348,7 +358,7 @@ impl Needs {
 
     /// The reason why machines that a pool is starting may not come.
     pub(super) fn delay(&self, pool: &v1::Pool) -> Option<&str> {
-        let Known { retried, failing, never_joined, .. } = self.by_name.get(&pool.name)?;
+        let PoolRecord { retried, failing, never_joined, .. } = self.by_name.get(&pool.name)?;
         let of_group = pool.groups.iter().find_map(|group| retried.get(&group.name).or(failing.get(&group.name)));
         of_group.map(String::as_str).or(never_joined.then_some("an earlier one never joined; see its console output"))
     }
@@ -386,7 +396,7 @@ impl Needs {
         self.by_name.retain(|name, _| context.state().pool_terms(name).is_some());
     }
 
-    pub(super) fn note_progress(&mut self, context: &Context, look: &Look) {
+    pub(super) fn note_progress(&mut self, context: &Context, look: &PoolEvaluation) {
         let is_short = context.state().shortages(&look.name).iter().any(|one| context.log_ms() < one.until_ms);
         if let Some(known) = self.by_name.get_mut(&look.name) {
             known.never_joined &= look.machines.iter().all(|machine| machine.session.is_none());
@@ -418,7 +428,7 @@ impl Needs {
 
     /// The reason why a pool can't start a machine now.
     pub(super) fn obstacle(&self, pool: &v1::Pool) -> Option<&String> {
-        let Known { rests, trouble, .. } = self.by_name.get(&pool.name)?;
+        let PoolRecord { rests, trouble, .. } = self.by_name.get(&pool.name)?;
         let all_rest = pool.groups.iter().all(|group| rests.contains_key(&group.name));
         let why = rests.values().next_back().filter(|_| all_rest).map(|(_, why)| why);
         why.or(trouble.as_ref().filter(|_| self.awaits_policy(pool)))

@@ -6,8 +6,8 @@ use proto::internal::{AbandonLaunch, StartMachines, command::Command};
 use scheduler::{GangDemand, MachineView, Offer, WantedLaunch};
 
 use super::{
-    demand::{LONGEST_REST_MS, Needs, REST_MS},
-    status::Look,
+    demand::{BACKOFF_MS, MAX_BACKOFF_MS, Needs},
+    status::PoolEvaluation,
 };
 use crate::{core::context::Context, raft::proposals::Waiter};
 
@@ -27,7 +27,7 @@ pub(super) struct Launches {
 
 impl Launches {
     /// Notes an answer of the fleet about a group, with the zones that it named.
-    pub fn heard_of(&mut self, pool: &str, group: &str, zones: &[String]) {
+    pub fn record_fleet_answer(&mut self, pool: &str, group: &str, zones: &[String]) {
         let known = self.zones.entry((pool.to_owned(), group.to_owned())).or_default();
         if !zones.is_empty() {
             *known = zones.iter().take(ZONES).cloned().collect();
@@ -35,7 +35,7 @@ impl Launches {
     }
 
     /// What the waiting multi-node jobs need. `looks` are in the order of their prices.
-    pub fn survey(&mut self, context: &Context, heard: &BTreeSet<u64>, looks: &[Look]) -> GangDemand {
+    pub fn survey(&mut self, context: &Context, heard: &BTreeSet<u64>, looks: &[PoolEvaluation]) -> GangDemand {
         let groups =
             looks.iter().flat_map(|look| look.terms.groups.iter().map(|group| (look.name.clone(), group.name.clone())));
         let groups: Vec<(String, String)> = groups.collect();
@@ -54,7 +54,7 @@ impl Launches {
     }
 
     /// Gives up the launches that have a machine in another zone, or one that keeps the others waiting.
-    pub fn review(&mut self, context: &mut Context, needs: &mut Needs, looks: &[Look]) {
+    pub fn review(&mut self, context: &mut Context, needs: &mut Needs, looks: &[PoolEvaluation]) {
         let before = std::mem::take(&mut self.begun_ms);
         for look in looks {
             let mut launches: BTreeMap<u64, Vec<&MachineView>> = BTreeMap::new();
@@ -79,7 +79,7 @@ impl Launches {
 }
 
 /// Clears the machines that are in the way of multi-node jobs.
-pub(super) fn clear(context: &mut Context, needs: &mut Needs, looks: &[Look]) {
+pub(super) fn clear(context: &mut Context, needs: &mut Needs, looks: &[PoolEvaluation]) {
     for (name, job) in needs.gangs().displaced.clone() {
         let found = looks.iter().find_map(|look| Some((look, look.kept().find(|machine| machine.name == name)?)));
         if let Some((look, machine)) = found.filter(|(_, machine)| machine.idle || machine.session.is_none()) {
@@ -90,7 +90,7 @@ pub(super) fn clear(context: &mut Context, needs: &mut Needs, looks: &[Look]) {
 }
 
 /// Proposes the first launch that does or doesn't yield to ordinary tasks. Returns whether there is one.
-pub(super) fn start(context: &mut Context, needs: &mut Needs, looks: &[Look], yields: bool) -> bool {
+pub(super) fn start(context: &mut Context, needs: &mut Needs, looks: &[PoolEvaluation], yields: bool) -> bool {
     let direct = |launch: &WantedLaunch| looks.iter().find(|look| look.name == launch.pool && !look.terms.metrics);
     let first = needs
         .gangs()
@@ -107,12 +107,18 @@ pub(super) fn start(context: &mut Context, needs: &mut Needs, looks: &[Look], yi
 }
 
 /// Proposes to retire the whole launch of a machine that has failed, and to rest its zone.
-pub(super) fn abandon(context: &mut Context, needs: &mut Needs, look: &Look, machine: &MachineView, why: &str) {
+pub(super) fn abandon(
+    context: &mut Context,
+    needs: &mut Needs,
+    look: &PoolEvaluation,
+    machine: &MachineView,
+    why: &str,
+) {
     let Some(launch) = machine.launch.as_ref().filter(|_| !machine.retired) else { return };
     let mut earlier =
-        context.state().shortages(&look.name).iter().filter(|old| context.log_ms() < old.until_ms + LONGEST_REST_MS);
+        context.state().shortages(&look.name).iter().filter(|old| context.log_ms() < old.until_ms + MAX_BACKOFF_MS);
     let earlier = earlier.find(|old| old.group == machine.group && old.zone == launch.zone);
-    let rest_ms = earlier.map_or(REST_MS, |old| (2 * old.rest_ms).min(LONGEST_REST_MS));
+    let rest_ms = earlier.map_or(BACKOFF_MS, |old| (2 * old.rest_ms).min(MAX_BACKOFF_MS));
     let reason = format!("{}: {why}", machine.name);
     let members = look.kept().filter(|other| other.launch == machine.launch).count() as u32;
     let decision = format!("the launch for job {}{} is given up: {reason}", launch.job_id, in_zone(&launch.zone));

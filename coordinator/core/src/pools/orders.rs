@@ -9,7 +9,7 @@ use super::{
     batches::batches,
     demand::{Needs, retire},
     launches::abandon,
-    status::{Look, tell, tell_batch},
+    status::{PoolEvaluation, order_batch, tell},
 };
 use crate::{
     core::context::Context,
@@ -17,10 +17,10 @@ use crate::{
     raft::proposals::Waiter,
 };
 
-/// Calls to start or stop that the fleet hasn't answered; more would only grow old in its queue.
-const UNANSWERED: usize = 16;
-/// A failed stop, and a start that the fleet wants retried, are repeated after so long.
-const AGAIN_MS: u64 = 5_000;
+/// Unanswered calls to start or stop machines. Further calls would only wait in the fleet's queue.
+const MAX_PENDING_ORDERS: usize = 16;
+/// The delay before retrying a failed stop, or a start that the fleet wants retried.
+const RETRY_DELAY_MS: u64 = 5_000;
 /// A machine may take three times its boot time, plus this margin, to join.
 const LATE_MS: u64 = 30_000;
 /// Interval between comparisons of the state with a group's actual instances.
@@ -28,7 +28,7 @@ const COMPARE_MS: u64 = 10_000;
 /// A machine may be missing from its group's list for so long after it was asked for.
 const LISTED_MS: u64 = 60_000;
 /// Unknown instances of a group that are adopted in one comparison.
-const FOUND_AT_ONCE: usize = 500;
+const MAX_ADOPTED_INSTANCES: usize = 500;
 
 /// Orders that the fleet has not completed, or whose results are not in the log yet.
 #[derive(Debug, Default)]
@@ -78,7 +78,13 @@ impl Orders {
     }
 
     /// Orders the starts and stops that the replicated state requires for a pool's machines.
-    pub fn carry_out(&mut self, context: &mut Context, needs: &mut Needs, look: &Look, heard: &BTreeSet<u64>) {
+    pub fn carry_out(
+        &mut self,
+        context: &mut Context,
+        needs: &mut Needs,
+        look: &PoolEvaluation,
+        heard: &BTreeSet<u64>,
+    ) {
         let mut due = Vec::new();
         for machine in &look.machines {
             // A hook holds an instance for a while after its stop. If it were forgotten meanwhile, its worker would open
@@ -104,16 +110,16 @@ impl Orders {
     }
 
     /// Orders the machines' starts and stops, as far as the fleet has room for more calls.
-    fn order(&mut self, context: &mut Context, look: &Look, due: Vec<&MachineView>) {
+    fn order(&mut self, context: &mut Context, look: &PoolEvaluation, due: Vec<&MachineView>) {
         let calls =
             self.by_machine.values().filter(|order| matches!(order.stage, OrderState::Asked { is_first: true }));
-        let room = UNANSWERED.saturating_sub(calls.count());
+        let room = MAX_PENDING_ORDERS.saturating_sub(calls.count());
         for batch in batches(due, context.settings().fleet_batch).into_iter().take(room) {
             for (position, machine) in batch.iter().enumerate() {
                 let order = Order { starts: !machine.retired, stage: OrderState::Asked { is_first: position == 0 } };
                 self.by_machine.insert(machine.name.clone(), order);
             }
-            tell_batch(context, look, &batch);
+            order_batch(context, look, &batch);
         }
     }
 
@@ -123,7 +129,7 @@ impl Orders {
         &mut self,
         context: &mut Context,
         needs: &mut Needs,
-        look: &Look,
+        look: &PoolEvaluation,
         machine: &MachineView,
         confirms: bool,
     ) -> bool {
@@ -189,7 +195,7 @@ impl Orders {
     /// Handles the results of one call of the fleet.
     pub fn done(&mut self, context: &mut Context, needs: &mut Needs, mut results: Vec<FleetDone>) {
         let Some(FleetOrder { task, pool, group, .. }) = results.first().map(|done| done.order.clone()) else { return };
-        let Some(look) = Look::at(context, pool) else { return };
+        let Some(look) = PoolEvaluation::at(context, pool) else { return };
         match task {
             FleetTask::Publish(_) => needs.published(context, &look, results.remove(0).result.err()),
             FleetTask::List => self.listed(context, needs, &look, results.remove(0)),
@@ -215,14 +221,14 @@ impl Orders {
             let Some(known) = known else { return false };
             known.stage = match result {
                 Ok(workers) => OrderState::Done(workers.first().cloned()),
-                Err(_) => OrderState::Failed { again_ms: now_ms + AGAIN_MS },
+                Err(_) => OrderState::Failed { again_ms: now_ms + RETRY_DELAY_MS },
             };
             true
         });
         results
     }
 
-    fn listed(&mut self, context: &mut Context, needs: &mut Needs, look: &Look, done: FleetDone) {
+    fn listed(&mut self, context: &mut Context, needs: &mut Needs, look: &PoolEvaluation, done: FleetDone) {
         let FleetDone { order, result, hint, .. } = done;
         match result {
             Ok(workers) => {
@@ -239,12 +245,19 @@ impl Orders {
 
     /// Reconciles the state with a group's instances. Adopts those that the group started by itself, e.g. as
     /// replacements, and retires machines whose instance is gone.
-    fn compare(&mut self, context: &mut Context, needs: &mut Needs, look: &Look, group: &str, workers: &[String]) {
+    fn compare(
+        &mut self,
+        context: &mut Context,
+        needs: &mut Needs,
+        look: &PoolEvaluation,
+        group: &str,
+        workers: &[String],
+    ) {
         let there: BTreeSet<&str> = workers.iter().map(String::as_str).collect();
         let known: BTreeSet<&str> = look.machines.iter().filter_map(|machine| machine.worker.as_deref()).collect();
         // Nothing is adopted while a start is unanswered: any unknown instance could be that machine.
         let is_starting = look.machines.iter().any(|machine| self.is_starting(&machine.name));
-        for worker in there.difference(&known).take(if is_starting { 0 } else { FOUND_AT_ONCE }) {
+        for worker in there.difference(&known).take(if is_starting { 0 } else { MAX_ADOPTED_INSTANCES }) {
             name_machine(context, look, group, "", (*worker).to_owned());
         }
         let (_, asked_log_ms) = self.compared.get(&look.name).copied().unwrap_or_default();
@@ -264,7 +277,7 @@ impl Orders {
 }
 
 /// Acts on the results of one call that started machines of a group.
-fn started(context: &mut Context, needs: &mut Needs, look: &Look, group: &str, results: &[FleetDone]) {
+fn started(context: &mut Context, needs: &mut Needs, look: &PoolEvaluation, group: &str, results: &[FleetDone]) {
     let (succeeded, failed): (Vec<&FleetDone>, Vec<&FleetDone>) = results.iter().partition(|done| done.result.is_ok());
     if !succeeded.is_empty() {
         needs.started(&look.name, group);
@@ -293,7 +306,7 @@ fn started(context: &mut Context, needs: &mut Needs, look: &Look, group: &str, r
 }
 
 /// Proposes to link a machine to its worker. An empty `machine` adds a new machine.
-fn name_machine(context: &mut Context, look: &Look, group: &str, machine: &str, worker: String) {
+fn name_machine(context: &mut Context, look: &PoolEvaluation, group: &str, machine: &str, worker: String) {
     let (pool, group, machine) = (look.name.clone(), group.to_owned(), machine.to_owned());
     context.propose_urgent(Command::NameMachine(NameMachine { pool, group, machine, worker }), Waiter::Nobody);
 }

@@ -14,7 +14,7 @@ const CONFIRM_MS: u64 = 2 * FLEET_CALL_MS + 30_000;
 
 /// A pool's terms and machines at one evaluation.
 #[derive(Debug)]
-pub(super) struct Look {
+pub(super) struct PoolEvaluation {
     pub name: String,
     pub terms: PoolTerms,
     pub machines: Vec<MachineView>,
@@ -22,7 +22,7 @@ pub(super) struct Look {
     pub stopped: Vec<MachineView>,
 }
 
-impl Look {
+impl PoolEvaluation {
     pub fn at(context: &Context, name: String) -> Option<Self> {
         let (terms, machines) = (context.state().pool_terms(&name)?, context.state().machines(&name));
         let stopped = context.state().stopped_before(&name, context.log_ms().saturating_sub(CONFIRM_MS));
@@ -51,12 +51,12 @@ impl Look {
 }
 
 /// Gives the fleet an order about a group of the pool.
-pub(super) fn tell(context: &mut Context, look: &Look, task: FleetTask, group: &str) {
+pub(super) fn tell(context: &mut Context, look: &PoolEvaluation, task: FleetTask, group: &str) {
     context.emit(Effect::Fleet(vec![order(look, task, group)]));
 }
 
 /// Orders the fleet to start a batch of machines, or to stop them if they are retired.
-pub(super) fn tell_batch(context: &mut Context, look: &Look, batch: &[&MachineView]) {
+pub(super) fn order_batch(context: &mut Context, look: &PoolEvaluation, batch: &[&MachineView]) {
     let orders = batch.iter().map(|machine| FleetOrder {
         machine: machine.name.clone(),
         worker: machine.worker.clone().unwrap_or_default(),
@@ -71,7 +71,7 @@ pub(super) fn tell_batch(context: &mut Context, look: &Look, batch: &[&MachineVi
     context.emit(Effect::Fleet(orders.collect()));
 }
 
-fn order(look: &Look, task: FleetTask, group: &str) -> FleetOrder {
+fn order(look: &PoolEvaluation, task: FleetTask, group: &str) -> FleetOrder {
     let known = look.terms.groups.iter().find(|one| one.name == group);
     FleetOrder {
         task,

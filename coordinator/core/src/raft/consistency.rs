@@ -28,16 +28,16 @@ struct Digests {
 
 /// Another member's last report.
 #[derive(Debug, Default)]
-struct Other {
+struct PeerReport {
     boot: u64,
     marks: BTreeMap<u64, Digests>,
 }
 
 /// This member's digests, and the digests that the other members reported.
 #[derive(Debug, Default)]
-pub(crate) struct Marks {
+pub(crate) struct ConsistencyChecker {
     own: BTreeMap<u64, Digests>,
-    others: BTreeMap<u64, Other>,
+    others: BTreeMap<u64, PeerReport>,
     /// The index whose whole digest is being computed.
     computing: Option<u64>,
     /// The next state to digest, with its index; a newer mark replaces it.
@@ -50,7 +50,7 @@ pub(crate) struct Marks {
     uncompared: bool,
     told_ms: u64,
     /// Leader only: a mark is in flight.
-    flying: bool,
+    in_flight: bool,
     proposed_ms: u64,
     whole_proposed_ms: u64,
     /// A member restarted, or this member became leader, since the last whole-state mark.
@@ -59,7 +59,7 @@ pub(crate) struct Marks {
     took_ms: u64,
 }
 
-impl Marks {
+impl ConsistencyChecker {
     /// An entry with a mark is applied.
     pub(crate) fn note(&mut self, state: &State, whole: bool) {
         let index = state.applied_index();
@@ -83,12 +83,12 @@ impl Marks {
 
     /// Notes that this leader's mark was applied or dropped.
     pub(crate) fn landed(&mut self) {
-        self.flying = false;
+        self.in_flight = false;
     }
 
     /// This member leads from now on; whoever led before may have seen other members.
-    pub(crate) fn take_office(&mut self) {
-        self.flying = false;
+    pub(crate) fn start_leading(&mut self) {
+        self.in_flight = false;
         self.whole_wanted = true;
     }
 
@@ -126,7 +126,7 @@ impl Marks {
         let other = self.others.entry(report.from).or_default();
         if other.boot != report.boot {
             // The state that a member reads from its disk at a start has not been compared with the others' yet.
-            *other = Other { boot: report.boot, ..Other::default() };
+            *other = PeerReport { boot: report.boot, ..PeerReport::default() };
             self.whole_wanted = true;
         }
         for said in &report.marks {
@@ -154,7 +154,7 @@ impl Marks {
         if std::mem::take(&mut self.uncompared) {
             self.compare(context);
         }
-        if std::mem::take(&mut self.untold) || context.now_ms() >= self.told_ms + limits::REPORT_MS {
+        if std::mem::take(&mut self.untold) || context.now_ms() >= self.told_ms + limits::REPORT_INTERVAL_MS {
             self.told_ms = context.now_ms();
             let report = self.report(context, held_segments);
             context.emit(Effect::Report(report));
@@ -215,13 +215,15 @@ impl Marks {
 
     /// Leader only: proposes a mark when there is something to compare.
     pub(crate) fn propose(&mut self, context: &mut Context) {
-        if context.settings().members.len() < 2 || self.flying || context.now_ms() < self.proposed_ms + limits::MARK_MS
+        if context.settings().members.len() < 2
+            || self.in_flight
+            || context.now_ms() < self.proposed_ms + limits::MARK_INTERVAL_MS
         {
             return;
         }
         let (applied, split) = (context.state().applied_index(), self.is_split());
         let idle = context.state().last_mark().map_or(0, |(index, _)| index) >= applied;
-        let seldom_ms = limits::WHOLE_MARK_MS.max(limits::DIGEST_PAUSE * self.took_ms);
+        let seldom_ms = limits::STATE_DIGEST_INTERVAL_MS.max(limits::DIGEST_PAUSE_FACTOR * self.took_ms);
         let since_ms = context.now_ms() - self.whole_proposed_ms.min(context.now_ms());
         let free = self.computing.is_none() && self.waiting.is_none();
         let due = (!idle && since_ms >= seldom_ms) || ((self.whole_wanted || split) && since_ms >= seldom_ms / 5);
@@ -229,7 +231,7 @@ impl Marks {
         if idle && !whole && !split {
             return;
         }
-        self.flying = true;
+        self.in_flight = true;
         self.proposed_ms = context.now_ms();
         if whole {
             self.whole_proposed_ms = context.now_ms();

@@ -3,7 +3,7 @@
 //! Workers' reports and the upkeep of sessions go before submits. An entry is found again by its proposer and sequence;
 //! the log keeps the order of one leader's entries, so that a sequence which is passed over was lost.
 //!
-//! *Invariant*: no command is larger than [`limits::COMMAND_BYTES`], whoever proposes it. This module enforces that.
+//! *Invariant*: no command is larger than [`limits::MAX_COMMAND_BYTES`], whoever proposes it. This module enforces that.
 
 mod size;
 
@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 use proto::internal::{Command, Entry, Refusal, command};
 
-use crate::{jobs::answers::Answer, limits, messages::CallId};
+use crate::{jobs::answers::TaskAnswer, limits, messages::CallId};
 
 /// The receiver of a command's outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub(crate) enum Waiter {
     Report {
         call: CallId,
         /// The tasks' answers, which are stored once their ends are accepted.
-        answers: Vec<Answer>,
+        answers: Vec<TaskAnswer>,
     },
     /// A stream that is answered with the outcomes of one message's jobs; the last message ends it.
     Stream {
@@ -59,7 +59,7 @@ pub(crate) enum Waiter {
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct QueuedCommand {
     command: Command,
     size: usize,
     waiter: Waiter,
@@ -76,10 +76,10 @@ struct InFlight {
 #[derive(Debug, Default)]
 pub(crate) struct Proposals {
     next_sequence: u64,
-    urgent: VecDeque<Waiting>,
-    ordinary: VecDeque<Waiting>,
+    urgent: VecDeque<QueuedCommand>,
+    ordinary: VecDeque<QueuedCommand>,
     bytes: usize,
-    flying: VecDeque<InFlight>,
+    in_flight: VecDeque<InFlight>,
     /// Waiters whose commands were too large to be proposed, and why.
     refused: Vec<(Waiter, Refusal)>,
 }
@@ -93,7 +93,7 @@ impl Proposals {
 
     /// Queues a command at the back; `Err` when the queue is full.
     pub(crate) fn push(&mut self, command: command::Command, waiter: Waiter) -> Result<(), ()> {
-        if self.bytes > limits::WAITING_BYTES {
+        if self.bytes > limits::MAX_WAITING_BYTES {
             return Err(());
         }
         self.push_last(command, waiter);
@@ -101,7 +101,7 @@ impl Proposals {
     }
 
     /// A command with its size, or nothing when it is too large: then its waiter is among the refused.
-    fn waiting(&mut self, command: command::Command, waiter: Waiter) -> Option<Waiting> {
+    fn waiting(&mut self, command: command::Command, waiter: Waiter) -> Option<QueuedCommand> {
         let command = Command { command: Some(command) };
         // The command's tag and length in the entry need at most six bytes more.
         let size = command.encoded_len() + 6;
@@ -110,7 +110,7 @@ impl Proposals {
             return None;
         }
         self.bytes += size;
-        Some(Waiting { command, size, waiter })
+        Some(QueuedCommand { command, size, waiter })
     }
 
     /// The waiters whose commands were refused since the last time.
@@ -122,7 +122,7 @@ impl Proposals {
     /// include a submit.
     pub(crate) fn lonely_submits(&self, most: usize) -> Option<Vec<Command>> {
         let count = self.urgent.len() + self.ordinary.len();
-        if !self.flying.is_empty() || count > most || self.bytes >= limits::LARGE_ENTRY_BYTES {
+        if !self.in_flight.is_empty() || count > most || self.bytes >= limits::LARGE_ENTRY_BYTES {
             return None;
         }
         let commands: Vec<Command> =
@@ -140,14 +140,14 @@ impl Proposals {
     /// The next entry, when something waits and there is room for one.
     pub(crate) fn next_entry(&mut self, proposer: u64, time_ms: u64, wall_ms: i64) -> Option<(u64, Entry)> {
         let large = self.bytes >= limits::LARGE_ENTRY_BYTES;
-        let room = if large { limits::FLYING_ENTRIES } else { limits::FLYING_SMALL_ENTRIES };
-        if self.flying.len() >= room || (self.urgent.is_empty() && self.ordinary.is_empty()) {
+        let room = if large { limits::MAX_IN_FLIGHT_ENTRIES } else { limits::MAX_IN_FLIGHT_SMALL_ENTRIES };
+        if self.in_flight.len() >= room || (self.urgent.is_empty() && self.ordinary.is_empty()) {
             return None;
         }
         let (mut commands, mut waiters, mut size) = (Vec::new(), Vec::new(), 0_usize);
         loop {
             let queue = if self.urgent.is_empty() { &mut self.ordinary } else { &mut self.urgent };
-            let fits = |next: &mut Waiting| commands.is_empty() || size + next.size <= limits::ENTRY_BYTES;
+            let fits = |next: &mut QueuedCommand| commands.is_empty() || size + next.size <= limits::MAX_ENTRY_BYTES;
             let Some(next) = queue.pop_front_if(fits) else { break };
             size += next.size;
             commands.push(next.command);
@@ -156,14 +156,14 @@ impl Proposals {
         self.bytes -= size;
         self.next_sequence += 1;
         let sequence = self.next_sequence;
-        self.flying.push_back(InFlight { sequence, waiters });
+        self.in_flight.push_back(InFlight { sequence, waiters });
         Some((sequence, Entry { proposer, sequence, time_ms, wall_ms, commands }))
     }
 
     /// The waiters of an applied entry, one for each of its commands, and those of entries that it passed over.
     pub(crate) fn settle(&mut self, sequence: u64) -> (Vec<Waiter>, Vec<Waiter>) {
         let mut lost = Vec::new();
-        while let Some(front) = self.flying.pop_front_if(|front| front.sequence <= sequence) {
+        while let Some(front) = self.in_flight.pop_front_if(|front| front.sequence <= sequence) {
             if front.sequence == sequence {
                 return (front.waiters, lost);
             }
@@ -174,17 +174,20 @@ impl Proposals {
 
     /// The waiters of an entry that will never be committed.
     pub(crate) fn dropped(&mut self, sequence: u64) -> Vec<Waiter> {
-        let position = self.flying.iter().position(|flying| flying.sequence == sequence);
-        position.and_then(|position| self.flying.remove(position)).map(|flying| flying.waiters).unwrap_or_default()
+        let position = self.in_flight.iter().position(|in_flight| in_flight.sequence == sequence);
+        position
+            .and_then(|position| self.in_flight.remove(position))
+            .map(|in_flight| in_flight.waiters)
+            .unwrap_or_default()
     }
 
     /// Leadership is gone: all waiters, of entries whose fate is unknown and of commands that were never proposed.
     pub(crate) fn abandon(&mut self) -> Vec<Waiter> {
         self.bytes = 0;
-        let flying = self.flying.drain(..).flat_map(|flying| flying.waiters);
+        let in_flight = self.in_flight.drain(..).flat_map(|in_flight| in_flight.waiters);
         let waiting = self.urgent.drain(..).chain(self.ordinary.drain(..)).map(|waiting| waiting.waiter);
         let refused = self.refused.drain(..).map(|(waiter, _)| waiter);
-        flying.chain(waiting).chain(refused).collect()
+        in_flight.chain(waiting).chain(refused).collect()
     }
 
     /// Bytes of commands that wait for an entry.

@@ -3,12 +3,12 @@
 
 use proto::internal::call_request;
 
-use crate::{calls::Asker, messages::CallId};
+use crate::{calls::CallOrigin, messages::CallId};
 
 /// A read that is answered once leadership is confirmed.
 #[derive(Debug)]
 pub(crate) enum Reader {
-    Query { asker: Asker, request: call_request::Request },
+    Query { asker: CallOrigin, request: call_request::Request },
     Renewal { call: CallId, session: u64, nonce: u64 },
 }
 

@@ -10,7 +10,7 @@ use crate::limits;
 /// This member's view of all members' wall clocks. Each clock is kept as its distance from this machine's uptime, which
 /// never jumps.
 #[derive(Debug, Default)]
-pub(crate) struct Wall {
+pub(crate) struct WallClocks {
     own_ms: i64,
     /// By member: the local time of its last report, and its clock's offset.
     others: BTreeMap<u64, (u64, i64)>,
@@ -19,7 +19,7 @@ pub(crate) struct Wall {
     jumps: u64,
 }
 
-impl Wall {
+impl WallClocks {
     /// This machine's clock was read.
     pub(crate) fn read(&mut self, now_ms: u64, wall_ms: i64) {
         let own_ms = wall_ms.saturating_sub(now_ms as i64);
@@ -43,7 +43,7 @@ impl Wall {
     }
 
     fn settle(&mut self, now_ms: u64) {
-        self.others.retain(|_, (heard_ms, _)| *heard_ms + limits::CLOCK_HEARD_MS >= now_ms);
+        self.others.retain(|_, (heard_ms, _)| *heard_ms + limits::MAX_CLOCK_READING_AGE_MS >= now_ms);
         let mut clocks: Vec<i64> = self.others.values().map(|(_, clock)| *clock).chain([self.own_ms]).collect();
         clocks.sort_unstable();
         let (low, high) = (clocks[(clocks.len() - 1) / 2], clocks[clocks.len() / 2]);
@@ -66,7 +66,7 @@ impl Wall {
         }
         let clock = |voter: &u64| match self.others.get(voter) {
             _ if *voter == own => Some(self.own_ms),
-            Some((heard_ms, clock)) if heard_ms + limits::CLOCK_HEARD_MS >= now_ms => Some(*clock),
+            Some((heard_ms, clock)) if heard_ms + limits::MAX_CLOCK_READING_AGE_MS >= now_ms => Some(*clock),
             Some(_) | None => None,
         };
         let mut clocks: Vec<i64> = voters.iter().filter_map(clock).collect();
@@ -83,7 +83,7 @@ impl Wall {
     /// The lead of this machine's clock over the clock in use; 0 when they agree.
     pub(crate) fn off_ms(&self) -> i64 {
         let off_ms = self.own_ms.saturating_sub(self.believed_ms.unwrap_or(self.own_ms));
-        if off_ms.unsigned_abs() > limits::CLOCKS_AGREE_MS { off_ms } else { 0 }
+        if off_ms.unsigned_abs() > limits::MAX_CLOCK_SKEW_MS { off_ms } else { 0 }
     }
 
     /// The number of jumps of this machine's wall clock.
@@ -93,7 +93,7 @@ impl Wall {
 }
 
 fn agree(one_ms: i64, other_ms: i64) -> bool {
-    one_ms.abs_diff(other_ms) <= limits::CLOCKS_AGREE_MS
+    one_ms.abs_diff(other_ms) <= limits::MAX_CLOCK_SKEW_MS
 }
 
 #[cfg(test)]
@@ -103,7 +103,7 @@ mod tests {
     const EPOCH: i64 = 1_700_000_000_000;
     const DAYS: i64 = 300 * 86_400_000;
 
-    fn read(wall: &mut Wall, now_ms: u64, ahead_ms: i64) -> i64 {
+    fn read(wall: &mut WallClocks, now_ms: u64, ahead_ms: i64) -> i64 {
         wall.read(now_ms, EPOCH + now_ms as i64 + ahead_ms);
         wall.at(now_ms) - EPOCH - now_ms as i64
     }
@@ -111,7 +111,7 @@ mod tests {
     #[test]
     fn a_clock_that_jumps_changes_nothing_where_others_are_known() {
         for others in [&[2][..], &[2, 3]] {
-            let mut wall = Wall::default();
+            let mut wall = WallClocks::default();
             assert_eq!(read(&mut wall, 1_000, 0), 0);
             others.iter().for_each(|member| wall.heard(*member, 1_000, EPOCH + 1_100));
             assert_eq!((read(&mut wall, 2_000, DAYS), wall.off_ms().signum()), (100, 1));
@@ -122,7 +122,7 @@ mod tests {
     #[test]
     fn the_agreed_time_needs_a_majority_of_fresh_clocks_within_two_seconds() {
         let agreed = |own_ms: i64, others: &[i64], later_ms: u64| {
-            let mut wall = Wall::default();
+            let mut wall = WallClocks::default();
             wall.read(0, EPOCH + own_ms);
             others.iter().zip(2..).for_each(|(ahead_ms, member)| wall.heard(member, 0, EPOCH + ahead_ms));
             wall.agreed_at(later_ms, 1, &[1, 2, 3]).map(|time_ms| time_ms - EPOCH - later_ms as i64)
@@ -132,22 +132,22 @@ mod tests {
         assert_eq!(agreed(DAYS, &[0, 900], 0), Some(0));
         assert_eq!(agreed(DAYS, &[0], 0), None);
         assert_eq!(agreed(0, &[2_001, -2_001], 0), None);
-        assert_eq!(agreed(0, &[0, 0], limits::CLOCK_HEARD_MS + 1), None);
+        assert_eq!(agreed(0, &[0, 0], limits::MAX_CLOCK_READING_AGE_MS + 1), None);
     }
 
     #[test]
     fn who_is_alone_follows_its_clock_there_and_back() {
-        let mut wall = Wall::default();
+        let mut wall = WallClocks::default();
         assert_eq!([0, DAYS, 3, -DAYS, 1].map(|ahead| read(&mut wall, 1_000, ahead)), [0, DAYS, 3, -DAYS, 1]);
         assert_eq!((wall.off_ms(), wall.jumps()), (0, 4));
         // A stale reading of another member is ignored.
         wall.heard(2, 1_000, EPOCH + 1_000);
-        assert_eq!(read(&mut wall, 2_000 + limits::CLOCK_HEARD_MS, DAYS), DAYS);
+        assert_eq!(read(&mut wall, 2_000 + limits::MAX_CLOCK_READING_AGE_MS, DAYS), DAYS);
     }
 
     #[test]
     fn one_that_starts_with_a_wrong_clock_is_put_right_by_the_others() {
-        let mut wall = Wall::default();
+        let mut wall = WallClocks::default();
         assert_eq!(read(&mut wall, 1_000, -DAYS), -DAYS);
         wall.heard(2, 1_000, EPOCH + 1_000);
         wall.heard(3, 1_000, EPOCH + 1_000);

@@ -25,22 +25,22 @@ use super::{
 use crate::{
     auth::authorization::{Action, Rights, queue_of},
     calendar::{Answer, Expression, Question},
-    calls::Asker,
+    calls::CallOrigin,
     core::context::Context,
     jobs::{
         delay::{time_ms, timestamp},
-        rate_limit::Paces,
+        rate_limit::SubmitRateLimiter,
         requests,
         submission::duration_ms,
     },
     limits,
     messages::CallId,
-    raft::{consistency::Marks, proposals::Waiter},
+    raft::{consistency::ConsistencyChecker, proposals::Waiter},
     refusal::{self, Code, invalid},
 };
 
 /// Refuses what the routing table can't: a task's write, and a change of another owner's schedule.
-pub(crate) fn check_rights(state: &State, asker: &Asker, request: &Asked) -> Result<(), Refusal> {
+pub(crate) fn check_rights(state: &State, asker: &CallOrigin, request: &Asked) -> Result<(), Refusal> {
     let (owner, name) = match request {
         Asked::PauseSchedule(asked) => (&*asked.owner, &*asked.name),
         Asked::DeleteSchedule(asked) => (&*asked.owner, &*asked.name),
@@ -80,25 +80,25 @@ fn visible<'s>(state: &'s State, rights: &Rights<'_>, owner: &str, name: &str) -
     schedule.ok_or_else(|| Rejection::schedule_not_found(owner, name))
 }
 
-fn owner_or_caller(owner: String, asker: &Asker) -> String {
+fn owner_or_caller(owner: String, asker: &CallOrigin) -> String {
     if owner.is_empty() { asker.caller.name.clone() } else { owner }
 }
 
 /// Like [`requests::stamp`]. Several requests have the same fields, so the method is part of the content.
-fn stamp<M: Wire>(method: &str, asker: &Asker, asked: &mut M, id: fn(&mut M) -> &mut String) -> Option<Request> {
+fn stamp<M: Wire>(method: &str, asker: &CallOrigin, asked: &mut M, id: fn(&mut M) -> &mut String) -> Option<Request> {
     let request = requests::stamp(asker, asked, id)?;
     let hash = blake3::hash(&[method.as_bytes(), &request.payload_hash].concat());
     Some(Request { payload_hash: Bytes::copy_from_slice(hash.as_bytes()), ..request })
 }
 
-pub(crate) fn pause(asker: &Asker, mut asked: v1::PauseScheduleRequest) -> Command {
+pub(crate) fn pause(asker: &CallOrigin, mut asked: v1::PauseScheduleRequest) -> Command {
     let request = stamp("pause", asker, &mut asked, |asked| &mut asked.request_id);
     Command::PauseSchedule(PauseSchedule { request, owner: owner_or_caller(asked.owner, asker), name: asked.name })
 }
 
 pub(crate) fn delete(
     context: &mut Context,
-    asker: &Asker,
+    asker: &CallOrigin,
     mut asked: v1::DeleteScheduleRequest,
 ) -> Result<(), Refusal> {
     let request = stamp("delete", asker, &mut asked, |asked| &mut asked.request_id);
@@ -122,8 +122,8 @@ impl<'s> Handlers<'s> {
     pub(crate) fn set(
         &mut self,
         context: &mut Context,
-        marks: &Marks,
-        asker: Asker,
+        marks: &ConsistencyChecker,
+        asker: CallOrigin,
         mut asked: v1::SetScheduleRequest,
     ) -> Result<(), Refusal> {
         context.state().admit_kind(&Command::SetSchedule(SetSchedule::default()))?;
@@ -144,7 +144,7 @@ impl<'s> Handlers<'s> {
     pub(crate) fn resume(
         &self,
         context: &mut Context,
-        asker: &Asker,
+        asker: &CallOrigin,
         mut asked: v1::ResumeScheduleRequest,
     ) -> Result<(), Refusal> {
         self.check_reset(context, &asker.caller.name, &asked.name)?;
@@ -170,8 +170,8 @@ impl<'s> Handlers<'s> {
     pub(crate) fn run(
         &mut self,
         context: &mut Context,
-        (marks, paces): (&Marks, &mut Paces),
-        asker: Asker,
+        (marks, paces): (&ConsistencyChecker, &mut SubmitRateLimiter),
+        asker: CallOrigin,
         mut asked: v1::RunScheduleRequest,
     ) -> Result<(), Refusal> {
         let request = stamp("run", &asker, &mut asked, |asked| &mut asked.request_id);
@@ -191,8 +191,8 @@ impl<'s> Handlers<'s> {
     pub(crate) fn backfill(
         &mut self,
         context: &mut Context,
-        marks: &Marks,
-        asker: Asker,
+        marks: &ConsistencyChecker,
+        asker: CallOrigin,
         mut asked: v1::BackfillScheduleRequest,
     ) -> Result<(), Refusal> {
         marks.check_new_work(context)?;
@@ -226,7 +226,7 @@ impl<'s> Handlers<'s> {
         write: PendingWrite,
         slots: Vec<Slot>,
     ) -> Result<(), Refusal> {
-        let PendingWrite { asker: Asker { call, caller, .. }, request, name, kind } = write;
+        let PendingWrite { asker: CallOrigin { call, caller, .. }, request, name, kind } = write;
         let slot = slots.first().cloned().unwrap_or_default();
         let command = match kind {
             Kind::Set { mut definition, jobs, dry_run } => {
@@ -269,7 +269,7 @@ impl<'s> Handlers<'s> {
     pub(crate) fn get(
         &mut self,
         context: &mut Context,
-        asker: &Asker,
+        asker: &CallOrigin,
         asked: v1::GetScheduleRequest,
     ) -> Result<(), Refusal> {
         let rights = Rights::of(context.state(), &asker.caller);
@@ -283,11 +283,14 @@ impl<'s> Handlers<'s> {
         Ok(())
     }
 
-    pub(crate) fn list(&mut self, context: &mut Context, asker: &Asker, asked: &v1::ListSchedulesRequest) {
+    pub(crate) fn list(&mut self, context: &mut Context, asker: &CallOrigin, asked: &v1::ListSchedulesRequest) {
         let (state, caller) = (context.state(), &*asker.caller.name);
         let rights = Rights::of(state, &asker.caller);
-        let size =
-            if asked.page_size == 0 { limits::PAGE_SIZE } else { limits::PAGE_SIZE.min(asked.page_size as usize) };
+        let size = if asked.page_size == 0 {
+            limits::MAX_PAGE_SIZE
+        } else {
+            limits::MAX_PAGE_SIZE.min(asked.page_size as usize)
+        };
         // A token is the name and the owner of the page's first schedule. Names have no slash.
         let (name, owner) = asked.page_token.split_once('/').unwrap_or_default();
         let from = state.schedules_from(if asked.all { owner } else { caller }, name);

@@ -15,7 +15,7 @@ use crate::{
         access,
         authorization::{Permission, Rights},
     },
-    calls::Asker,
+    calls::CallOrigin,
     core::context::Context,
     jobs::{delay::timestamp, requests, submission},
     limits,
@@ -28,7 +28,7 @@ const LABEL: &str = "millgrid/schedule";
 /// The environment variable that has the slot.
 const VARIABLE: &str = "MILLGRID_SLOT";
 /// Bytes of a run's jobs in the log. The rest of a command is left to the owner's credentials.
-const RUN_BYTES: usize = limits::COMMAND_BYTES - (64 << 10);
+const RUN_BYTES: usize = limits::MAX_COMMAND_BYTES - (64 << 10);
 /// A schedule warns this long before its credentials expire: 7 days.
 const WARNING_MS: i64 = 7 * 86_400_000;
 
@@ -58,7 +58,7 @@ pub(super) fn for_slot(
     specs.iter_mut().for_each(|spec| fill(spec, name, slot));
     access::check_believed(state, &caller)?;
     Rights::of(state, &caller).check(&Permission::submit(&specs), |job| state.whose(job))?;
-    let (asker, mut effort) = (Asker { call: CallId(0), caller, parent: None }, Effort::of_a_request());
+    let (asker, mut effort) = (CallOrigin { call: CallId(0), caller, parent: None }, Effort::of_a_request());
     let (mut jobs, mut bytes) = (Vec::with_capacity(specs.len()), 0);
     for spec in specs {
         access::check_job(context, &asker.caller, &spec)?;

@@ -9,7 +9,7 @@ use proto::{
 
 use crate::{
     calendar::{Expression, Question},
-    calls::Asker,
+    calls::CallOrigin,
     core::context::Context,
     messages::{CallId, Effect},
 };
@@ -34,7 +34,7 @@ pub(super) enum Purpose {
 /// A write that waits for the calendar.
 #[derive(Debug)]
 pub(super) struct PendingWrite {
-    pub asker: Asker,
+    pub asker: CallOrigin,
     pub request: Option<Request>,
     pub name: String,
     pub kind: Kind,

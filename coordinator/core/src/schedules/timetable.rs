@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// A slot that is at most this late always fires, so that a failover or a minute of distrust in the clocks loses none.
-const LEAST_CATCH_UP_MS: u64 = 120_000;
+const MIN_CATCH_UP_MS: u64 = 120_000;
 /// The interval at which runs that wait are checked.
 const WAITING_MS: i64 = 250;
 /// The longest interval between two passes over the schedules.
@@ -210,7 +210,7 @@ fn due(schedule: &Schedule, past: &[Slot], time_ms: i64) -> Option<FireSchedule>
     let mut undecided = past.iter().rev().take_while(|slot| slot.time_ms > schedule.last_slot_ms);
     let slot = undecided.next()?;
     let catch_up_ms = schedule.definition.as_ref().map_or(0, |definition| definition.catch_up_ms);
-    let is_late = time_ms.abs_diff(slot.time_ms) > catch_up_ms.max(LEAST_CATCH_UP_MS);
+    let is_late = time_ms.abs_diff(slot.time_ms) > catch_up_ms.max(MIN_CATCH_UP_MS);
     let missed_ms = if is_late { Some(slot) } else { undecided.next() }.map(|missed| missed.time_ms);
     let trigger = RunTrigger::Cron.into();
     Some(FireSchedule { slot: Some(slot.clone()), trigger, missed_ms, ..FireSchedule::default() })

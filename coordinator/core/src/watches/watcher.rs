@@ -15,11 +15,11 @@ use scheduler::{State, Visibility};
 use crate::{
     core::context::Context,
     history::{History, detail_of},
-    jobs::answers::Answers,
+    jobs::answers::AnswerCache,
     limits,
     messages::CallId,
     refusal,
-    watches::flow_control::Untaken,
+    watches::flow_control::UnreadMessages,
 };
 
 /// The approximate bytes of one task in a message, its answer not counted.
@@ -46,7 +46,7 @@ impl Change {
             Self::Tasks(job, range) => {
                 let mut ordinals = range.first..range.first + range.count;
                 // A large range is not checked task by task; it is worth a message anyway.
-                range.count as usize > limits::PATIENT_TASKS
+                range.count as usize > limits::MAX_TASKS_CHECKED_FOR_END
                     || ordinals.any(|ordinal| state.task_has_ended(job, ordinal))
             }
         }
@@ -55,13 +55,13 @@ impl Change {
 
 /// The jobs that a watch covers.
 #[derive(Debug, Clone)]
-pub(super) enum Wanted {
+pub(super) enum WatchScope {
     Jobs(BTreeSet<u64>),
     /// The jobs that have all of these labels (possibly none), limited to the caller's sight if there is one.
     Labels(BTreeMap<String, String>, Option<Visibility>),
 }
 
-impl Wanted {
+impl WatchScope {
     /// The watch's cost against its caller's share.
     pub fn size(&self) -> usize {
         match self {
@@ -90,11 +90,11 @@ impl Wanted {
 
 #[derive(Debug)]
 pub(super) struct Watcher {
-    wanted: Wanted,
+    wanted: WatchScope,
     tasks: bool,
     /// The name of the watch's caller.
     caller: Arc<str>,
-    untaken: Untaken,
+    untaken: UnreadMessages,
     changed_jobs: BTreeSet<u64>,
     changed_tasks: BTreeMap<u64, Vec<OrdinalRange>>,
     /// The number of jobs in `changed_jobs` plus ranges in `changed_tasks`.
@@ -108,12 +108,12 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
-    pub fn new(wanted: Wanted, caller: Arc<str>, tasks: bool, patience_ms: u64) -> Self {
+    pub fn new(wanted: WatchScope, caller: Arc<str>, tasks: bool, patience_ms: u64) -> Self {
         Self {
             wanted,
             tasks,
             caller,
-            untaken: Untaken::default(),
+            untaken: UnreadMessages::default(),
             changed_jobs: BTreeSet::new(),
             changed_tasks: BTreeMap::new(),
             notes: 0,
@@ -123,7 +123,7 @@ impl Watcher {
         }
     }
 
-    pub fn wanted(&self) -> &Wanted {
+    pub fn wanted(&self) -> &WatchScope {
         &self.wanted
     }
 
@@ -167,11 +167,11 @@ impl Watcher {
     /// Drops the pending changes and schedules a reset.
     pub fn forget(&mut self, now_ms: u64) {
         (self.changed_jobs, self.changed_tasks, self.notes) = (BTreeSet::new(), BTreeMap::new(), 0);
-        self.begin_anew(now_ms);
+        self.schedule_reset(now_ms);
     }
 
     /// Schedules a reset, which tells the caller to read the current state again.
-    pub fn begin_anew(&mut self, now_ms: u64) {
+    pub fn schedule_reset(&mut self, now_ms: u64) {
         (self.anew, self.due_ms) = (true, Some(now_ms));
     }
 
@@ -186,7 +186,7 @@ impl Watcher {
     }
 
     /// Sends the next message, which shows the state at `index`, or ends a watch that can't go on.
-    pub fn feed(&mut self, context: &mut Context, history: &mut History, held: &Answers, call: CallId, index: u64) {
+    pub fn feed(&mut self, context: &mut Context, history: &mut History, held: &AnswerCache, call: CallId, index: u64) {
         let now_ms = context.now_ms();
         if self.is_forgotten(now_ms) {
             context.finish(call, Err(refusal::not_read()));
@@ -216,10 +216,10 @@ impl Watcher {
             }
         }
         let mut tasks = Vec::new();
-        while tasks.len() < limits::PAGE_SIZE
+        while tasks.len() < limits::MAX_PAGE_SIZE
             && let Some((job, ranges)) = self.changed_tasks.pop_first()
         {
-            let room = limits::PAGE_SIZE - tasks.len();
+            let room = limits::MAX_PAGE_SIZE - tasks.len();
             let (now, later) = split_ranges(ranges, room);
             if !later.is_empty() {
                 self.changed_tasks.insert(job, later);
@@ -228,13 +228,13 @@ impl Watcher {
             let state = history.state_for(context, call, job);
             tasks.extend(ordinals.filter_map(|ordinal| Some((ordinal, state.task(job, ordinal, false)?))));
         }
-        held.tell(&mut tasks, limits::TOLD_ANSWERS_BYTES);
+        held.tell(&mut tasks, limits::MAX_WATCH_ANSWERS_BYTES);
         let tasks: Vec<v1::Task> = tasks.into_iter().map(|(_, task)| task).collect();
         let answers = tasks.iter().filter_map(|task| task.answer.as_ref()).map(Bytes::len).sum::<usize>();
         let (mut jobs, mut job_bytes) = (Vec::new(), 0);
         // A job's end is sent last, so that a reader who sees it has seen all of its tasks.
         while self.changed_tasks.is_empty()
-            && job_bytes < limits::TOLD_JOBS_BYTES
+            && job_bytes < limits::MAX_WATCH_JOBS_BYTES
             && let Some(job) = self.changed_jobs.pop_first()
         {
             let state = history.state_for(context, call, job);
@@ -256,7 +256,7 @@ impl Watcher {
 
     /// A job, watched by number, that was removed before its end was told: the caller would wait for that for ever.
     fn removed_untold(&self, state: &State) -> Option<u64> {
-        let Wanted::Jobs(all) = &self.wanted else { return None };
+        let WatchScope::Jobs(all) = &self.wanted else { return None };
         let untold = if self.anew { all } else { &self.changed_jobs };
         untold.iter().copied().find(|job| state.was_removed(*job))
     }
@@ -264,10 +264,10 @@ impl Watcher {
     /// Sends a reset, with the current state of jobs watched by number.
     pub fn send_reset(&mut self, context: &mut Context, history: &History, call: CallId, index: u64) {
         let jobs: Vec<v1::Job> = match &self.wanted {
-            Wanted::Jobs(jobs) => {
+            WatchScope::Jobs(jobs) => {
                 jobs.iter().filter_map(|job| history.state_for(context, call, *job).job(*job)).collect()
             }
-            Wanted::Labels(..) => Vec::new(),
+            WatchScope::Labels(..) => Vec::new(),
         };
         let resume_token = resume_token(context, index);
         self.untaken.sent(jobs.iter().map(|job| job.encoded_len()).sum(), context.now_ms());

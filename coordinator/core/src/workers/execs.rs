@@ -15,7 +15,7 @@ use proto::{
 use scheduler::{LogLocation, State};
 
 use crate::{
-    calls::{Asker, share},
+    calls::{CallOrigin, share},
     core::context::Context,
     jobs::staging,
     messages::CallId,
@@ -28,9 +28,9 @@ use crate::{
 const STEPS: usize = 2_048;
 const STEPS_OF_WORKER: usize = 128;
 /// The timeout of a step: longer than a worker holds it, and shorter than a client waits for an answer.
-const PATIENCE_MS: u64 = 8_000;
+const STEP_TIMEOUT_MS: u64 = 8_000;
 /// Interval between checks for steps that will get no answer.
-const LOOK_MS: u64 = 100;
+const CHECK_INTERVAL_MS: u64 = 100;
 const ID_BYTES: usize = 64;
 /// The largest answer: a piece of each output stream, and the rest of the message.
 const ANSWER_BYTES: usize = 2 * EXEC_PIECE_BYTES + 1_024;
@@ -38,12 +38,12 @@ const ANSWER_BYTES: usize = 2 * EXEC_PIECE_BYTES + 1_024;
 /// The steps that wait. A step stays when its caller hangs up, since its bytes are still on their way.
 #[derive(Debug, Default)]
 pub(crate) struct Execs {
-    waiting: BTreeMap<CallId, Waiting>,
+    waiting: BTreeMap<CallId, PendingStep>,
     looked_ms: u64,
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct PendingStep {
     caller: String,
     session: u64,
     stream: CallId,
@@ -58,7 +58,7 @@ impl Execs {
         &mut self,
         context: &mut Context,
         sessions: &Sessions,
-        Asker { call, caller, .. }: &Asker,
+        CallOrigin { call, caller, .. }: &CallOrigin,
         request: ExecTaskRequest,
     ) -> Result<(), Refusal> {
         check(&request)?;
@@ -75,9 +75,9 @@ impl Execs {
             let note = NoteRefusal { request, call: "ExecTask".to_owned(), target, reason: String::new() };
             context.propose(Command::NoteRefusal(note), Waiter::Exec(*call))?;
         }
-        let (caller, until_ms) = (caller.name.clone(), context.now_ms() + PATIENCE_MS);
+        let (caller, until_ms) = (caller.name.clone(), context.now_ms() + STEP_TIMEOUT_MS);
         let order = ExecOrder { call: call.0, attempt: Some(key), caller: caller.clone(), request: Some(request) };
-        self.waiting.insert(*call, Waiting { caller, session, stream, until_ms, order: Some(order) });
+        self.waiting.insert(*call, PendingStep { caller, session, stream, until_ms, order: Some(order) });
         if !is_start {
             self.send(context, *call);
         }
@@ -117,7 +117,7 @@ impl Execs {
 
     /// Ends the steps that are overdue, or whose worker's stream has broken. Their callers repeat them.
     pub(crate) fn tick(&mut self, context: &mut Context) {
-        if self.waiting.is_empty() || context.now_ms() < self.looked_ms + LOOK_MS {
+        if self.waiting.is_empty() || context.now_ms() < self.looked_ms + CHECK_INTERVAL_MS {
             return;
         }
         self.looked_ms = context.now_ms();

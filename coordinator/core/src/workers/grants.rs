@@ -13,7 +13,7 @@ use scheduler::{Event, Feature, Instruction, State};
 
 use crate::{core::context::Context, jobs::rows::RowReader, limits, messages::CallId};
 
-/// Decoded specs of jobs that are being granted, within [`limits::CACHED_SPEC_BYTES`].
+/// Decoded specs of jobs that are being granted, within [`limits::MAX_CACHED_SPEC_BYTES`].
 #[derive(Debug, Default)]
 pub(crate) struct Specs {
     jobs: BTreeMap<u64, Spec>,
@@ -35,7 +35,7 @@ impl Specs {
             let spec = Spec::read(state, job)?;
             self.bytes += spec.bytes();
             // The oldest job is evicted first: it is the most likely to have had all its grants.
-            while self.bytes > limits::CACHED_SPEC_BYTES
+            while self.bytes > limits::MAX_CACHED_SPEC_BYTES
                 && let Some((_, oldest)) = self.jobs.pop_first()
             {
                 self.bytes -= oldest.bytes();
@@ -88,8 +88,8 @@ impl Spec {
 
     /// Approximate memory use, in bytes.
     fn bytes(&self) -> usize {
-        let rows = if self.rows.is_some() { limits::CACHED_ROWS_BYTES } else { 0 };
-        self.length + limits::CACHED_JOB_BYTES + rows
+        let rows = if self.rows.is_some() { limits::MAX_CACHED_ROWS_BYTES } else { 0 };
+        self.length + limits::MAX_CACHED_JOB_BYTES + rows
     }
 }
 
@@ -116,8 +116,8 @@ impl SentSpecs {
             None => {
                 self.order.push_back((job, length));
                 self.bytes += length;
-                while (self.order.len() > limits::SPECS_PER_CONNECTION
-                    || self.bytes > limits::SPEC_BYTES_PER_CONNECTION)
+                while (self.order.len() > limits::MAX_SPECS_PER_CONNECTION
+                    || self.bytes > limits::MAX_SPEC_BYTES_PER_CONNECTION)
                     && let Some((oldest, length)) = self.order.pop_front()
                 {
                     self.sent.remove(&oldest);
@@ -171,7 +171,7 @@ pub(crate) fn sheets(state: &State, events: &[Event]) -> BTreeMap<u64, Instructi
 
 impl InstructionBatch {
     /// All outstanding instructions for a resumed session, except those that its worker says it has.
-    pub(crate) fn anew(state: &State, back: &Resume) -> Self {
+    pub(crate) fn for_resumed_session(state: &State, back: &Resume) -> Self {
         let mut sheet = Self::default();
         let place = |key: &AttemptKey| (key.job_id, key.ordinal, key.attempt);
         let [held, publishing] =
@@ -214,7 +214,7 @@ impl Specs {
         for (key, ahead, resources) in &sheet.grants {
             let Some(spec) = self.of(context.state(), key.job_id) else { continue };
             let Some(needs) = context.state().needs(key.job_id) else { continue };
-            if bytes >= limits::INSTRUCTION_BYTES {
+            if bytes >= limits::MAX_INSTRUCTION_BYTES {
                 full.push(std::mem::replace(&mut instructions, Instructions { index, ..Instructions::default() }));
                 bytes = 0;
             }
@@ -241,7 +241,7 @@ impl Specs {
             sent.sent.entry(*job).and_modify(|(_, known)| *known = *limit);
         }
         for start in sheet.starts.iter().filter_map(|key| context.state().start_of_node(key)) {
-            if bytes >= limits::INSTRUCTION_BYTES {
+            if bytes >= limits::MAX_INSTRUCTION_BYTES {
                 full.push(std::mem::replace(&mut instructions, Instructions { index, ..Instructions::default() }));
                 bytes = 0;
             }
@@ -254,7 +254,7 @@ impl Specs {
         }
         for (key, manifest) in &sheet.publications {
             let Some(task_index) = context.state().index_of(key.job_id, key.ordinal) else { continue };
-            if bytes >= limits::INSTRUCTION_BYTES {
+            if bytes >= limits::MAX_INSTRUCTION_BYTES {
                 full.push(std::mem::replace(&mut instructions, Instructions { index, ..Instructions::default() }));
                 bytes = 0;
             }

@@ -16,7 +16,7 @@ use crate::jobs::rows::RowReader;
 /// The work that one plan spends on inputs, in bytes read: a few milliseconds. Further tasks are placed as usual.
 const PLAN_EFFORT: usize = 4 << 20;
 /// The effort charged for examining one input, or one of its holders.
-const LOOK_EFFORT: usize = 128;
+const LOOKUP_COST: usize = 128;
 
 /// The cached inputs that sessions have reported.
 #[derive(Debug, Default)]
@@ -103,9 +103,9 @@ impl Locality for Search<'_> {
             for ((_, session), mib) in caches.by_input.range((input, 0)..=(input, u64::MAX)) {
                 let sum = holders.held_mib.entry(*session).or_default();
                 *sum = sum.saturating_add(*mib);
-                *effort += LOOK_EFFORT;
+                *effort += LOOKUP_COST;
             }
-            *effort += LOOK_EFFORT + source.len();
+            *effort += LOOKUP_COST + source.len();
             if *effort > PLAN_EFFORT {
                 return None;
             }

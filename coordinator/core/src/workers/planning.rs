@@ -12,7 +12,7 @@ use crate::{core::context::Context, limits, raft::proposals::Waiter, workers::lo
 pub(crate) struct Planning {
     cursor: Cursor,
     /// Commands of the plan that is on its way into the log.
-    flying: u32,
+    in_flight: u32,
     /// Whether the state is unchanged since the last full pass that proposed nothing.
     clean: bool,
     /// The cursor is in the middle of a pass.
@@ -29,7 +29,7 @@ pub(crate) struct Planning {
 }
 
 impl Planning {
-    pub(crate) fn begin_anew(&mut self) {
+    pub(crate) fn schedule_reset(&mut self) {
         *self = Self { granted_tasks: self.granted_tasks, ..Self::default() };
     }
 
@@ -54,7 +54,7 @@ impl Planning {
 
     /// A command of the plan was applied.
     pub(crate) fn settled(&mut self) {
-        self.flying = self.flying.saturating_sub(1);
+        self.in_flight = self.in_flight.saturating_sub(1);
         self.state_changed();
     }
 
@@ -85,7 +85,7 @@ impl Planning {
     /// replication. `heard` holds the sessions that may get grants.
     pub(crate) fn plan_with_submits(&mut self, context: &mut Context, heard: &BTreeSet<u64>, caches: &Caches) {
         let backlog = context.state().backlog();
-        let idle = self.flying == 0
+        let idle = self.in_flight == 0
             && context.now_ms() >= self.not_before_ms
             && backlog.queued_tasks == 0
             && backlog.unended_jobs <= limits::IDLE_JOBS
@@ -109,32 +109,32 @@ impl Planning {
     ) {
         let counts = runs.iter().filter_map(|run| run.tasks).map(|tasks| u64::from(tasks.count));
         self.granted_tasks += counts.sum::<u64>();
-        self.flying += 1;
+        self.in_flight += 1;
         propose(context, Command::GrantTasks(GrantTasks { runs }), Waiter::Plan);
     }
 
     /// Proposes grants, when there may be some and the last plan is decided.
     pub(crate) fn plan(&mut self, context: &mut Context, heard: &BTreeSet<u64>, caches: &Caches) {
         self.just_granted = false;
-        if self.flying > 0 || context.now_ms() < self.not_before_ms || heard.is_empty() {
+        if self.in_flight > 0 || context.now_ms() < self.not_before_ms || heard.is_empty() {
             return;
         }
         if self.clean {
             // The state's time moves only with an entry.
             if self.wake_ms.take_if(|wake_ms| *wake_ms <= context.log_ms()).is_some() {
-                self.flying += 1;
+                self.in_flight += 1;
                 context.propose_urgent(Command::Tick(Tick {}), Waiter::Plan);
             }
             return;
         }
         self.begin();
-        let plan = caches.plan(context.state(), heard, &self.cursor, limits::PLAN_STEPS);
+        let plan = caches.plan(context.state(), heard, &self.cursor, limits::MAX_PLAN_STEPS);
         let proposes = !plan.grants.is_empty() || !plan.gangs.is_empty() || !plan.publications.is_empty();
         self.planned(plan.cursor, plan.finished, proposes);
         self.wake_ms = self.wake_ms.into_iter().chain(plan.wake_ms).min();
         self.granted_tasks += plan.gangs.iter().map(|gang| gang.sessions.len() as u64).sum::<u64>();
         for command in plan.gangs.into_iter().map(Command::GrantGang) {
-            self.flying += 1;
+            self.in_flight += 1;
             context.propose_urgent(command, Waiter::Plan);
         }
         if !plan.grants.is_empty() {
@@ -142,15 +142,15 @@ impl Planning {
             self.propose_grants(context, plan.grants, Context::propose_urgent);
         }
         if plan.preempt != Preempt::default() {
-            self.flying += 1;
+            self.in_flight += 1;
             context.propose_urgent(Command::Preempt(plan.preempt), Waiter::Plan);
         }
         for command in plan.reservations {
-            self.flying += 1;
+            self.in_flight += 1;
             context.propose_urgent(command, Waiter::Plan);
         }
         if !plan.publications.is_empty() {
-            self.flying += 1;
+            self.in_flight += 1;
             let assign = AssignPublications { assignments: plan.publications };
             context.propose_urgent(Command::AssignPublications(assign), Waiter::Plan);
         }

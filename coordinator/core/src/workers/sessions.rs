@@ -26,10 +26,10 @@ use scheduler::{Feature, Outcome, Rejection, SessionView, State, Verdict};
 use self::{machines::sentence, notes::Notes};
 use crate::{
     auth::certified,
-    calls::Asker,
+    calls::CallOrigin,
     core::context::Context,
     jobs::{
-        answers::{self, Answer, Answers},
+        answers::{self, AnswerCache, TaskAnswer},
         reuse, staging,
     },
     limits,
@@ -56,7 +56,7 @@ pub(crate) struct Sessions {
     /// Streams of workers, attached to a session or about to be.
     streams: BTreeMap<CallId, Stream>,
     /// The expiry of the certificate of each stream's worker, for display.
-    certificates: BTreeMap<CallId, Shown>,
+    certificates: BTreeMap<CallId, CertificateDetails>,
     renewals: Vec<(CallId, u64, u64)>,
     last_round_ms: u64,
     last_tended_ms: u64,
@@ -119,7 +119,7 @@ impl Build {
 
 /// The details of a worker's certificate.
 #[derive(Debug, Clone, Copy)]
-struct Shown {
+struct CertificateDetails {
     /// The certificate's expiry, in seconds since the Unix epoch.
     expires_s: i64,
     /// Whether a coordinator issued the certificate, and so renews it before it expires.
@@ -185,7 +185,7 @@ impl Sessions {
     }
 
     /// Whether a session has become eligible for grants since the last call.
-    pub(crate) fn take_newly_heard(&mut self) -> bool {
+    pub(crate) fn take_newly_eligible(&mut self) -> bool {
         std::mem::take(&mut self.newly_heard)
     }
 
@@ -223,7 +223,8 @@ impl Sessions {
 
     /// The expiry of a connected worker's certificate, if known, and whether the certificate is renewed automatically.
     pub(crate) fn certificate(&self, session: u64) -> Option<(Timestamp, bool)> {
-        let Shown { expires_s: seconds, is_renewed } = *self.certificates.get(&self.stream_of(session)?)?;
+        let CertificateDetails { expires_s: seconds, is_renewed } =
+            *self.certificates.get(&self.stream_of(session)?)?;
         (seconds != 0).then_some((Timestamp { seconds, nanos: 0 }, is_renewed))
     }
 
@@ -253,8 +254,8 @@ impl Sessions {
     }
 
     /// A worker's stream has begun; its first message says what it wants.
-    pub(crate) fn connected(&mut self, Asker { call, caller, .. }: Asker, certificate_expire_s: i64) {
-        let shown = Shown { expires_s: certificate_expire_s, is_renewed: caller.grant.is_some() };
+    pub(crate) fn connected(&mut self, CallOrigin { call, caller, .. }: CallOrigin, certificate_expire_s: i64) {
+        let shown = CertificateDetails { expires_s: certificate_expire_s, is_renewed: caller.grant.is_some() };
         self.certificates.insert(call, shown);
         self.streams.insert(call, Stream::New { worker: caller.name, grant: caller.grant.map(Box::new) });
     }
@@ -565,9 +566,9 @@ impl Sessions {
 /// A worker's report is decided. `held` keeps the answers in it whose ends were accepted.
 pub(crate) fn report_decided(
     context: &mut Context,
-    held: &mut Answers,
+    held: &mut AnswerCache,
     call: CallId,
-    answers: Vec<Answer>,
+    answers: Vec<TaskAnswer>,
     outcome: Result<Outcome, Rejection>,
 ) {
     // A rejection means that the session is over: its stream is told by the event that ended it.

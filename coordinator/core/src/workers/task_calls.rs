@@ -12,7 +12,7 @@ use scheduler::{Instruction, State};
 
 use crate::{
     auth::{access, authorization, certified},
-    calls::Asker,
+    calls::CallOrigin,
     messages::CallId,
     refusal,
     workers::grants::Specs,
@@ -24,7 +24,7 @@ pub(crate) fn unfold(
     call: CallId,
     worker: &Caller,
     asked: TaskCall,
-) -> Result<(Asker, Request), Refusal> {
+) -> Result<(CallOrigin, Request), Refusal> {
     let TaskCall { attempt: Some(key), request: Some(request) } = asked else { return Err(nothing_asked()) };
     let mut request = request.request.ok_or_else(nothing_asked)?;
     if let (Request::GetFolders(asked), Some((owner, queue))) = (&mut request, state.whose(key.job_id)) {
@@ -33,7 +33,7 @@ pub(crate) fn unfold(
         // Accepted outputs are published whatever has become of their owner's roles, so no grant is checked.
         if session.is_some_and(|session| state.publication(session, &key).is_some()) {
             let caller = Caller { role: Role::Client.into(), name: owner.to_owned(), ..Caller::default() };
-            return Ok((Asker { call, caller, parent: None }, request));
+            return Ok((CallOrigin { call, caller, parent: None }, request));
         }
     }
     let index = state.index_of(key.job_id, key.ordinal);
@@ -44,7 +44,7 @@ pub(crate) fn unfold(
         _ => Caller { grant: submitter.grant.map(|grant| Grant { task: true, ..grant }), ..submitter },
     };
     let parent = ParentTask { job_id: key.job_id, index: index.unwrap_or_default(), attempt: key.attempt };
-    Ok((Asker { call, caller, parent: Some(parent) }, request))
+    Ok((CallOrigin { call, caller, parent: Some(parent) }, request))
 }
 
 /// A worker of the first release lists a job's outputs without naming an attempt. This returns the call of an attempt
@@ -97,7 +97,7 @@ pub(crate) fn submitter_of(state: &State, worker: &Caller, key: &AttemptKey) -> 
 
 /// Whether a node of a multi-node job asks to run a command beside a node of its own attempt, as `mpirun` and `srun`
 /// do. This is the only command that a task may run in a task.
-pub(crate) fn enters_own_job(state: &State, asker: &Asker, request: &Request) -> bool {
+pub(crate) fn enters_own_job(state: &State, asker: &CallOrigin, request: &Request) -> bool {
     let (Some(node), Request::ExecTask(asked)) = (asker.parent, request) else { return false };
     // The caller holds its lease, so its attempt is the latest of all nodes.
     asked.job_id == node.job_id && [0, node.attempt].contains(&asked.attempt) && state.nodes_of(node.job_id) > 0

@@ -7,14 +7,18 @@ use proto::{
 
 use crate::{
     auth::{authorization, certified},
-    calls::Asker,
+    calls::CallOrigin,
     core::context::Context,
     refusal,
     workers::task_calls,
 };
 
 /// A worker asks for a blob of a job.
-pub(crate) fn fetch_blob(context: &Context, asker: &Asker, request: &FetchBlobRequest) -> Result<Response, Refusal> {
+pub(crate) fn fetch_blob(
+    context: &Context,
+    asker: &CallOrigin,
+    request: &FetchBlobRequest,
+) -> Result<Response, Refusal> {
     let held = context.state().jobs_held_by(&asker.caller.name);
     let needed = certified::session_of(context.state(), &asker.caller).is_some()
         && held.into_iter().any(|job| context.state().refers_to(job, &request.hash));
@@ -27,7 +31,7 @@ pub(crate) fn fetch_blob(context: &Context, asker: &Asker, request: &FetchBlobRe
 /// A worker asks whether a task may have the secrets that its job names: they may have been taken back since the submit.
 pub(crate) fn check_secrets(
     context: &Context,
-    asker: &Asker,
+    asker: &CallOrigin,
     request: &CheckSecretsRequest,
 ) -> Result<Response, Refusal> {
     let key = request.attempt.ok_or_else(|| refusal::invalid("attempt", "no attempt is named", "name one"))?;

@@ -9,16 +9,16 @@ use proto::v1::{
 use scheduler::State;
 
 use crate::{
-    office::{Office, settings},
+    office::{Harness, settings},
     sample::{self, FIRST},
 };
 
 /// A grid that limits folders, with the worker `w1` of pool `cpu`.
-fn office() -> Office {
+fn harness() -> Harness {
     let folders = Patterns { read: Vec::new(), write: vec!["s3://b/{queue}/{owner}/".to_owned()] };
-    let mut office = Office::new(Settings { folders, ..settings() }).leading();
-    connect(&mut office, 1, worker("w1", "cpu"), None);
-    office
+    let mut harness = Harness::new(Settings { folders, ..settings() }).leading();
+    connect(&mut harness, 1, worker("w1", "cpu"), None);
+    harness
 }
 
 fn worker(name: &str, pool: &str) -> Caller {
@@ -26,24 +26,24 @@ fn worker(name: &str, pool: &str) -> Caller {
     Caller { name: name.to_owned(), role: Role::Worker.into(), grant, ..Caller::default() }
 }
 
-fn connect(office: &mut Office, call: u64, caller: Caller, resume: Option<Resume>) {
-    office.connect(call, caller, OpenSession { resume, knows_folders: true, ..sample::opening() });
+fn connect(harness: &mut Harness, call: u64, caller: Caller, resume: Option<Resume>) {
+    harness.connect(call, caller, OpenSession { resume, knows_folders: true, ..sample::opening() });
 }
 
 #[test]
 fn a_worker_that_would_ignore_folders_gets_no_session() {
-    let mut office = office();
-    office.connect_worker(2);
-    assert_eq!((office.sessions().len(), &*office.refused[0].1.hint), (1, "upgrade the worker"));
+    let mut harness = harness();
+    harness.connect_worker(2);
+    assert_eq!((harness.sessions().len(), &*harness.refused[0].1.hint), (1, "upgrade the worker"));
 }
 
 #[test]
 fn a_session_is_not_resumed_with_a_certificate_for_another_pool() {
-    let mut office = office();
+    let mut harness = harness();
     for (call, pool) in [(2, "other"), (3, "cpu")] {
-        resumes(&mut office, call, worker("w1", pool), 1);
+        resumes(&mut harness, call, worker("w1", pool), 1);
     }
-    assert_eq!(office.sessions(), [(CallId(1), 1), (CallId(3), 1)]);
+    assert_eq!(harness.sessions(), [(CallId(1), 1), (CallId(3), 1)]);
 }
 
 /// The worker `w2` of pool `cpu`, by a token with this value of the label `data`.
@@ -53,21 +53,21 @@ fn labelled(token: &str, data: Option<&str>) -> Caller {
     Caller { grant: Some(grant), ..worker("w2", "cpu") }
 }
 
-fn resumes(office: &mut Office, call: u64, caller: Caller, session: u64) -> bool {
-    connect(office, call, caller, Some(Resume { session, connection: call, ..Resume::default() }));
-    office.sessions().contains(&(CallId(call), session))
+fn resumes(harness: &mut Harness, call: u64, caller: Caller, session: u64) -> bool {
+    connect(harness, call, caller, Some(Resume { session, connection: call, ..Resume::default() }));
+    harness.sessions().contains(&(CallId(call), session))
 }
 
 #[test]
 fn a_session_needs_the_labels_that_opened_it_whatever_becomes_of_pool_and_leader() {
-    let label_pool = |office: &mut Office, call: u64, rack: &str, create: bool| {
+    let label_pool = |harness: &mut Harness, call: u64, rack: &str, create: bool| {
         let labels = [("rack".to_owned(), rack.to_owned())].into();
         let machine = Some(Capacity { cpu_milli: 1_000, ..Capacity::default() });
         let settings = Some(PoolSettings { max: Some(3), machine, labels, ..PoolSettings::default() });
         let set = SetPoolRequest { name: "cpu".to_owned(), settings, create, ..SetPoolRequest::default() };
-        office.ask(call, Request::SetPool(set));
+        harness.ask(call, Request::SetPool(set));
     };
-    let mut former = office();
+    let mut former = harness();
     label_pool(&mut former, 2, "a", true);
     connect(&mut former, 3, labelled("token:1", Some("clinical")), None);
     label_pool(&mut former, 4, "b", false);
@@ -75,56 +75,56 @@ fn a_session_needs_the_labels_that_opened_it_whatever_becomes_of_pool_and_leader
 
     let state = State::decode(former.core.state().encode()).unwrap();
     let core = Core::new(settings(), former.index, state);
-    let mut office = Office { core, index: former.index, ..Office::new(settings()) }.leading();
-    assert!(!resumes(&mut office, 5, labelled("token:2", None), 2));
-    assert!(!resumes(&mut office, 6, labelled("token:3", Some("public")), 2));
-    assert!(resumes(&mut office, 7, labelled("token:1", Some("clinical")), 2));
-    assert!(resumes(&mut office, 8, labelled("token:4", Some("clinical")), 2));
+    let mut harness = Harness { core, index: former.index, ..Harness::new(settings()) }.leading();
+    assert!(!resumes(&mut harness, 5, labelled("token:2", None), 2));
+    assert!(!resumes(&mut harness, 6, labelled("token:3", Some("public")), 2));
+    assert!(resumes(&mut harness, 7, labelled("token:1", Some("clinical")), 2));
+    assert!(resumes(&mut harness, 8, labelled("token:4", Some("clinical")), 2));
 }
 
 #[test]
 fn asking_for_the_session_of_another_worker_makes_no_entry() {
-    let mut office = office();
-    let index = office.index;
-    assert!(!resumes(&mut office, 2, worker("w2", "cpu"), 1));
-    assert_eq!(office.index, index);
+    let mut harness = harness();
+    let index = harness.index;
+    assert!(!resumes(&mut harness, 2, worker("w2", "cpu"), 1));
+    assert_eq!(harness.index, index);
 }
 
 #[test]
 fn a_certificate_with_other_terms_makes_no_calls_for_the_tasks_of_its_name() {
-    let mut office = office();
-    office.submit(2, sample::job());
+    let mut harness = harness();
+    harness.submit(2, sample::job());
     let relabelled = Caller { name: "w1".to_owned(), ..labelled("token:2", Some("public")) };
     for (call, caller) in [(3, worker("w1", "other")), (4, relabelled), (5, worker("w1", "cpu"))] {
         let request = sample::of_task(FIRST, Request::GetFolders(GetFoldersRequest::default()));
-        office.open(call, caller, request);
+        harness.open(call, caller, request);
     }
-    let refused: Vec<_> = office.refused.iter().map(|(call, why)| (call.0, why.reason.as_str())).collect();
+    let refused: Vec<_> = harness.refused.iter().map(|(call, why)| (call.0, why.reason.as_str())).collect();
     assert_eq!(refused, [(3, "TASK_IS_OVER"), (4, "TASK_IS_OVER")]);
 }
 
 #[test]
 fn folders_are_for_the_worker_that_runs_or_publishes_the_attempt() {
-    let mut office = office();
+    let mut harness = harness();
     let outputs = vec![Output { glob: "a".to_owned(), prefix: "s3://b/default/ann/".to_owned(), ..Output::default() }];
-    office.submit(2, JobSpec { outputs, ..sample::job() });
-    connect(&mut office, 3, worker("w2", "cpu"), None);
-    let folders = |office: &mut Office| {
+    harness.submit(2, JobSpec { outputs, ..sample::job() });
+    connect(&mut harness, 3, worker("w2", "cpu"), None);
+    let folders = |harness: &mut Harness| {
         ["w1", "w2"].map(|name| {
             let request = sample::of_task(
                 FIRST,
                 Request::GetFolders(GetFoldersRequest { queue: "other".to_owned(), credentials: true }),
             );
-            let call = CallId(100 + office.finished.len() as u64);
-            office.step(Input::Open { call, caller: worker(name, "cpu"), request });
-            match office.answers.iter().find(|(to, _)| *to == call) {
+            let call = CallId(100 + harness.finished.len() as u64);
+            harness.step(Input::Open { call, caller: worker(name, "cpu"), request });
+            match harness.answers.iter().find(|(to, _)| *to == call) {
                 Some((_, Response::Folders(folders))) => folders.write.concat(),
-                _ => office.refused.last().unwrap().1.reason.clone(),
+                _ => harness.refused.last().unwrap().1.reason.clone(),
             }
         })
     };
-    assert_eq!(folders(&mut office), ["s3://b/default/ann/", "TASK_IS_OVER"]);
+    assert_eq!(folders(&mut harness), ["s3://b/default/ann/", "TASK_IS_OVER"]);
     let manifest = Some(Manifest { entries: vec![ManifestEntry::default()], entry_count: 1, ..Manifest::default() });
-    office.report_end(1, 1, FIRST, Ended { manifest, ..sample::success() });
-    assert_eq!(folders(&mut office), ["s3://b/default/ann/", "TASK_IS_OVER"]);
+    harness.report_end(1, 1, FIRST, Ended { manifest, ..sample::success() });
+    assert_eq!(folders(&mut harness), ["s3://b/default/ann/", "TASK_IS_OVER"]);
 }

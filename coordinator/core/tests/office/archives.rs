@@ -8,7 +8,7 @@ use proto::{
 };
 
 use crate::{
-    office::{self, Office},
+    office::{self, Harness},
     sample,
 };
 
@@ -26,38 +26,38 @@ fn job() -> JobSpec {
     JobSpec { archives: vec![project], ..sample::job() }
 }
 
-fn reasons(office: &Office) -> Vec<&str> {
-    office.refused.iter().map(|(_, refusal)| refusal.reason.as_str()).collect()
+fn reasons(harness: &Harness) -> Vec<&str> {
+    harness.refused.iter().map(|(_, refusal)| refusal.reason.as_str()).collect()
 }
 
-fn is_pinned_after_an_hour(office: &mut Office, call: u64) -> bool {
-    (0..UNUSED_BLOB_MS / 1_000 + 120).for_each(|_| office.pass(1_000));
-    office.ask(call, Request::FindArchive(FindArchiveRequest { hash: vec![7; 32].into(), size: 1 }));
-    let Some((_, Response::FindArchive(found))) = office.answers.last() else { panic!("{:?}", office.refused) };
+fn is_pinned_after_an_hour(harness: &mut Harness, call: u64) -> bool {
+    (0..UNUSED_BLOB_MS / 1_000 + 120).for_each(|_| harness.pass(1_000));
+    harness.ask(call, Request::FindArchive(FindArchiveRequest { hash: vec![7; 32].into(), size: 1 }));
+    let Some((_, Response::FindArchive(found))) = harness.answers.last() else { panic!("{:?}", harness.refused) };
     found.pinned
 }
 
 #[test]
 fn an_archive_is_pinned_while_its_job_is_held_or_can_be_retried() {
-    let mut office = Office::new(with_s3()).leading();
-    office.ask(1, pin());
-    office.submit(2, JobSpec { hold: true, ..job() });
-    assert!(is_pinned_after_an_hour(&mut office, 3));
-    office.ask(4, sample::cancel(1));
-    assert!(is_pinned_after_an_hour(&mut office, 5));
-    office.ask(6, Request::RemoveJob(RemoveJobRequest { job_id: 1, ..RemoveJobRequest::default() }));
-    assert!(!is_pinned_after_an_hour(&mut office, 7));
-    office.submit(8, job());
-    assert_eq!(reasons(&office), ["BLOB_NOT_FOUND"]);
+    let mut harness = Harness::new(with_s3()).leading();
+    harness.ask(1, pin());
+    harness.submit(2, JobSpec { hold: true, ..job() });
+    assert!(is_pinned_after_an_hour(&mut harness, 3));
+    harness.ask(4, sample::cancel(1));
+    assert!(is_pinned_after_an_hour(&mut harness, 5));
+    harness.ask(6, Request::RemoveJob(RemoveJobRequest { job_id: 1, ..RemoveJobRequest::default() }));
+    assert!(!is_pinned_after_an_hour(&mut harness, 7));
+    harness.submit(8, job());
+    assert_eq!(reasons(&harness), ["BLOB_NOT_FOUND"]);
 }
 
 #[test]
 fn another_owner_can_neither_store_a_pin_nor_find_it() {
-    let mut office = Office::new(with_s3()).leading();
-    office.ask(1, pin());
+    let mut harness = Harness::new(with_s3()).leading();
+    harness.ask(1, pin());
     let data = format!("\0millgrid archive pin\0{}", proto::archives::key("ann", &[7; 32], 1));
     let hash = blake3::hash(data.as_bytes()).as_bytes().to_vec();
-    assert!(matches!(office.answers.last(), Some((_, Response::UploadBlob(stored))) if stored.hash == hash));
+    assert!(matches!(harness.answers.last(), Some((_, Response::UploadBlob(stored))) if stored.hash == hash));
     let blob = Some(Blob { chunk_hashes: vec![hash.into()], size: data.len() as u64 });
     let as_file = JobSpec { files: vec![LocalFile { path: "x".to_owned(), blob, executable: false }], ..sample::job() };
     let requests = [
@@ -66,9 +66,9 @@ fn another_owner_can_neither_store_a_pin_nor_find_it() {
         Request::UploadBlob(UploadBlobRequest { data: data.into() }),
     ];
     for (call, request) in (2..).zip(requests) {
-        office.open(call, sample::caller("bob", Role::Client), request);
+        harness.open(call, sample::caller("bob", Role::Client), request);
     }
-    assert_eq!(reasons(&office), ["BLOB_NOT_FOUND", "BLOB_NOT_FOUND", "INVALID_ARGUMENT"]);
+    assert_eq!(reasons(&harness), ["BLOB_NOT_FOUND", "BLOB_NOT_FOUND", "INVALID_ARGUMENT"]);
 }
 
 #[test]
@@ -77,9 +77,9 @@ fn a_grid_without_s3_or_with_older_rules_refuses_archives() {
         (Settings { grid_prefix: String::new(), ..with_s3() }, "NO_ARCHIVE_STORE"),
         (Settings { newest_rules: 7, ..with_s3() }, "RULES_TOO_OLD"),
     ] {
-        let mut office = Office::new(settings).leading();
-        office.ask(1, pin());
-        office.submit(2, job());
-        assert_eq!(reasons(&office), [reason; 2]);
+        let mut harness = Harness::new(settings).leading();
+        harness.ask(1, pin());
+        harness.submit(2, job());
+        assert_eq!(reasons(&harness), [reason; 2]);
     }
 }

@@ -1,4 +1,4 @@
-//! Every request fits into an entry, or is refused with the field's name; [`Office::commit`] checks each entry.
+//! Every request fits into an entry, or is refused with the field's name; [`Harness::commit`] checks each entry.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ use proto::v1::{
 use scheduler::NEWEST_RULES;
 
 use crate::{
-    office::{Office, settings},
+    office::{Harness, settings},
     sample,
 };
 
@@ -26,15 +26,15 @@ fn array(ranges: Vec<IndexRange>) -> JobSpec {
 }
 
 /// A grid with job 1, an array.
-fn submitted(newest_rules: u32, ranges: Vec<IndexRange>) -> Office {
-    let mut office = Office::new(Settings { newest_rules, ..settings() }).leading();
-    assert_eq!(office.core.state().rules_version(), newest_rules);
-    office.submit(1, array(ranges));
-    assert_eq!(office.refused, []);
-    office
+fn submitted(newest_rules: u32, ranges: Vec<IndexRange>) -> Harness {
+    let mut harness = Harness::new(Settings { newest_rules, ..settings() }).leading();
+    assert_eq!(harness.core.state().rules_version(), newest_rules);
+    harness.submit(1, array(ranges));
+    assert_eq!(harness.refused, []);
+    harness
 }
 
-impl Office {
+impl Harness {
     /// Makes a call that ends at once. Returns the field at fault if the call is refused.
     fn field(&mut self, request: Request) -> Option<String> {
         let call = 1_000 + self.finished.len() as u64;
@@ -50,52 +50,52 @@ impl Office {
 
 #[test]
 fn a_command_that_an_older_member_cannot_read_takes_no_entry() {
-    let mut office = submitted(5, vec![range(0, 9, 1)]);
-    let before = office.index;
-    office.ask(2, Request::RemoveJob(proto::v1::RemoveJobRequest { request_id: String::new(), job_id: 1 }));
-    assert_eq!((office.refused[0].1.reason.as_str(), office.index), ("RULES_TOO_OLD", before));
+    let mut harness = submitted(5, vec![range(0, 9, 1)]);
+    let before = harness.index;
+    harness.ask(2, Request::RemoveJob(proto::v1::RemoveJobRequest { request_id: String::new(), job_id: 1 }));
+    assert_eq!((harness.refused[0].1.reason.as_str(), harness.index), ("RULES_TOO_OLD", before));
 }
 
 #[test]
 fn a_job_with_a_field_that_an_older_member_would_drop_takes_no_entry() {
-    let mut office = submitted(6, vec![range(0, 9, 1)]);
-    let before = office.index;
+    let mut harness = submitted(6, vec![range(0, 9, 1)]);
+    let before = harness.index;
     let output =
         Output { glob: "a".to_owned(), prefix: "s3://lab/out/".to_owned(), stream: true, ..Default::default() };
     let spec = JobSpec { outputs: vec![output], ..array(vec![range(0, 9, 1)]) };
-    office.submit(2, spec);
-    assert_eq!((office.refused[0].1.reason.as_str(), office.index), ("RULES_TOO_OLD", before));
+    harness.submit(2, spec);
+    assert_eq!((harness.refused[0].1.reason.as_str(), harness.index), ("RULES_TOO_OLD", before));
 }
 
 #[test]
 fn a_user_cannot_aim_a_command_at_the_job_that_is_submitted_next() {
-    let mut office = Office::leader();
+    let mut harness = Harness::leader();
     let mut caller = sample::caller("eve", Role::Client);
     let role = proto::v1::RoleBinding { role: proto::v1::UserRole::Submitter.into(), ..Default::default() };
     caller.grant.get_or_insert_default().roles.push(role);
     let request = Request::HoldJob(HoldJobRequest { request_id: String::new(), job_id: 1 });
-    let before = office.index;
-    office.open(1, caller, request);
-    assert_eq!((office.refused[0].1.reason.as_str(), office.index), ("NOT_FOUND", before));
+    let before = harness.index;
+    harness.open(1, caller, request);
+    assert_eq!((harness.refused[0].1.reason.as_str(), harness.index), ("NOT_FOUND", before));
 }
 
 #[test]
 fn a_command_beyond_a_limit_is_refused_without_an_entry() {
-    let mut office = Office::leader();
+    let mut harness = Harness::leader();
     let retried = |retries| {
         let retry = Some(proto::v1::RetryPolicy { retries, ..Default::default() });
         sample::submit("", JobSpec { retry, ..array(vec![range(0, 9, 1)]) })
     };
-    let before = office.index;
-    office.ask(1, retried(proto::limits::RETRIES + 1));
-    assert_eq!((office.refused[0].1.field.as_str(), office.index), ("retry.retries", before));
-    office.ask(2, retried(proto::limits::RETRIES));
-    assert!(office.refused.len() == 1 && office.index > before);
+    let before = harness.index;
+    harness.ask(1, retried(proto::limits::RETRIES + 1));
+    assert_eq!((harness.refused[0].1.field.as_str(), harness.index), ("retry.retries", before));
+    harness.ask(2, retried(proto::limits::RETRIES));
+    assert!(harness.refused.len() == 1 && harness.index > before);
 }
 
 #[test]
 fn what_is_too_large_for_an_entry_is_refused_by_its_field() {
-    let mut office = submitted(NEWEST_RULES, vec![range(0, 9, 1)]);
+    let mut harness = submitted(NEWEST_RULES, vec![range(0, 9, 1)]);
     let long = || "x".repeat(3 << 20);
     let spec = || array(vec![range(0, 9, 1)]);
     let constrained = JobSpec { constraints: vec![Constraint { label: long(), ..Constraint::default() }], ..spec() };
@@ -111,66 +111,66 @@ fn what_is_too_large_for_an_entry_is_refused_by_its_field() {
     ];
     for (field, request) in calls {
         let text: String = format!("{request:?}").chars().take(40).collect();
-        let refused = office.field(request);
+        let refused = harness.field(request);
         assert_eq!(refused.as_deref(), Some(field), "{text}");
     }
     // A later call is still served.
-    assert_eq!(office.field(Request::HoldJob(HoldJobRequest { job_id: 1, ..Default::default() })), None);
+    assert_eq!(harness.field(Request::HoldJob(HoldJobRequest { job_id: 1, ..Default::default() })), None);
 }
 
 #[test]
 fn a_worker_that_says_too_much_is_sent_away_and_the_others_are_not() {
-    let mut office = Office::leader().with_worker(1);
+    let mut harness = Harness::leader().with_worker(1);
     let open = OpenSession { version: "x".repeat(3 << 20), ..sample::opening() };
-    office.connect(2, sample::caller("worker-2", Role::Worker), open);
-    assert_eq!(office.finished, [CallId(2)]);
-    office.connect_worker(3);
-    assert_eq!(office.sessions().len(), 2);
+    harness.connect(2, sample::caller("worker-2", Role::Worker), open);
+    assert_eq!(harness.finished, [CallId(2)]);
+    harness.connect_worker(3);
+    assert_eq!(harness.sessions().len(), 2);
 }
 
 #[test]
 fn half_of_a_long_array_is_cancelled_by_a_few_bytes() {
-    let mut office = submitted(NEWEST_RULES, vec![range(0, 2_999_999, 1)]);
-    let before = office.log.concat().len();
+    let mut harness = submitted(NEWEST_RULES, vec![range(0, 2_999_999, 1)]);
+    let before = harness.log.concat().len();
     let ranges = vec![range(0, 2_999_999, 2)];
     let cancel = CancelJobRequest { job_id: 1, ranges: ranges.clone(), ..CancelJobRequest::default() };
-    assert_eq!(office.field(Request::CancelJob(cancel)), None);
-    assert!(office.log.concat().len() - before < 200, "{} bytes", office.log.concat().len() - before);
-    let cancelled = |office: &Office| office.core.state().job(1).unwrap().tasks.unwrap().cancelled;
-    assert_eq!(cancelled(&office), 1_500_000);
-    let state = |office: &Office, ordinal| office.core.state().task(1, ordinal, false).unwrap().state();
-    assert_eq!((state(&office, 0), state(&office, 1)), (TaskState::Cancelled, TaskState::Queued));
-    office.core.state().check().unwrap();
+    assert_eq!(harness.field(Request::CancelJob(cancel)), None);
+    assert!(harness.log.concat().len() - before < 200, "{} bytes", harness.log.concat().len() - before);
+    let cancelled = |harness: &Harness| harness.core.state().job(1).unwrap().tasks.unwrap().cancelled;
+    assert_eq!(cancelled(&harness), 1_500_000);
+    let state = |harness: &Harness, ordinal| harness.core.state().task(1, ordinal, false).unwrap().state();
+    assert_eq!((state(&harness, 0), state(&harness, 1)), (TaskState::Cancelled, TaskState::Queued));
+    harness.core.state().check().unwrap();
 
     let retry = RetryJobRequest { job_id: 1, ranges: vec![range(0, 99, 4)], ..RetryJobRequest::default() };
-    assert_eq!(office.field(Request::RetryJob(retry)), None);
-    assert_eq!(cancelled(&office), 1_500_000 - 25);
-    office.core.state().check().unwrap();
+    assert_eq!(harness.field(Request::RetryJob(retry)), None);
+    assert_eq!(cancelled(&harness), 1_500_000 - 25);
+    harness.core.state().check().unwrap();
 
     let list = ListTasksRequest { job_id: 1, ranges, page_size: 3, ..ListTasksRequest::default() };
-    assert_eq!(office.field(Request::ListTasks(list)), None);
-    let Some((_, Response::ListTasks(page))) = office.answers.pop() else { panic!("no page") };
+    assert_eq!(harness.field(Request::ListTasks(list)), None);
+    let Some((_, Response::ListTasks(page))) = harness.answers.pop() else { panic!("no page") };
     assert_eq!(page.tasks.iter().map(|task| task.index).collect::<Vec<_>>(), [0, 2, 4]);
     assert_eq!(page.next_page_token, "6");
 }
 
 #[test]
 fn under_older_rules_tasks_are_named_one_by_one_or_refused() {
-    let mut office = submitted(2, vec![range(0, 2_999_999, 1)]);
+    let mut harness = submitted(2, vec![range(0, 2_999_999, 1)]);
     let cancel = |last| CancelJobRequest { job_id: 1, ranges: vec![range(0, last, 2)], ..CancelJobRequest::default() };
-    assert_eq!(office.field(Request::CancelJob(cancel(99))), None);
-    assert_eq!(office.core.state().job(1).unwrap().tasks.unwrap().cancelled, 50);
-    assert_eq!(office.field(Request::CancelJob(cancel(2_999_999))).as_deref(), Some("ranges"));
+    assert_eq!(harness.field(Request::CancelJob(cancel(99))), None);
+    assert_eq!(harness.core.state().job(1).unwrap().tasks.unwrap().cancelled, 50);
+    assert_eq!(harness.field(Request::CancelJob(cancel(2_999_999))).as_deref(), Some("ranges"));
 }
 
 /// Each of these requests would take minutes if the work grew with the number of items that it names.
 #[test]
 fn no_request_keeps_the_leader_busy_for_what_it_names() {
     let far = (1 << 53) - 1;
-    let mut office = submitted(NEWEST_RULES, vec![range(0, 0, 1), range(far, far, 1)]);
+    let mut harness = submitted(NEWEST_RULES, vec![range(0, 0, 1), range(far, far, 1)]);
     let mut asked = |what: &str, request: Request| {
         let begun = Instant::now();
-        let field = office.field(request);
+        let field = harness.field(request);
         let took = begun.elapsed();
         println!("{what}: {took:?}, {field:?}");
         // The limit is far above the normal time on any machine, and far below that of the bug.
@@ -218,13 +218,13 @@ fn no_request_keeps_the_leader_busy_for_what_it_names() {
 
 #[test]
 fn a_refusal_is_short_whatever_it_quotes() {
-    let mut office = Office::leader();
+    let mut harness = Harness::leader();
     let plain = array(vec![range(0, 0, 1)]);
     let relative = JobSpec { chdir: "€".repeat(50_000), ..plain.clone() };
     let unknown = JobSpec { command: vec![format!("{{{}}}", "a".repeat(100_000))], ..plain };
     for (call, spec, why) in [(1, relative, "not an absolute path"), (2, unknown, "has no value")] {
-        office.submit(call, spec);
-        let (_, refused) = office.refused.pop().unwrap();
+        harness.submit(call, spec);
+        let (_, refused) = harness.refused.pop().unwrap();
         assert!(refused.message.len() + refused.hint.len() <= 2 << 10 && refused.message.contains(why), "{why}");
     }
 }

@@ -9,7 +9,7 @@ use proto::v1::{
 };
 
 use crate::{
-    office::{Office, settings},
+    office::{Harness, settings},
     pools::{MACHINE, set, strings},
     sample,
 };
@@ -18,7 +18,7 @@ pub const BOOT_MS: u64 = 60_000;
 const STEP_MS: u64 = 500;
 
 pub struct Cloud {
-    pub office: Office,
+    pub harness: Harness,
     /// By zone: the most instances at one time.
     pub capacity: BTreeMap<String, usize>,
     /// By zone: the instances that it accepts and never boots. They are the first that it starts.
@@ -50,17 +50,17 @@ pub struct Instance {
 impl Cloud {
     /// A leader with the pool `cpu`, whose group has these zones.
     pub fn new(zones: &[(&str, usize)], batch: usize, pool: PoolSettings) -> Self {
-        let mut office = Office::new(Settings { fleet_batch: batch, ..settings() }).leading();
-        set(&mut office, "cpu", PoolSettings { groups: strings(&["asg"]), ..pool });
+        let mut harness = Harness::new(Settings { fleet_batch: batch, ..settings() }).leading();
+        set(&mut harness, "cpu", PoolSettings { groups: strings(&["asg"]), ..pool });
         let capacity = zones.iter().map(|(zone, most)| ((*zone).to_owned(), *most)).collect();
         let (duds, instances, starts) = Default::default();
-        Self { office, capacity, duds, run_ms: 100_000, instances, starts, most_needed: 0, calls: 100 }
+        Self { harness, capacity, duds, run_ms: 100_000, instances, starts, most_needed: 0, calls: 100 }
     }
 
     pub fn submit(&mut self, spec: JobSpec) {
         self.calls += 1;
-        self.office.submit(self.calls, spec);
-        assert_eq!(self.office.refused, []);
+        self.harness.submit(self.calls, spec);
+        assert_eq!(self.harness.refused, []);
     }
 
     pub fn pass(&mut self, milliseconds: u64) {
@@ -76,7 +76,7 @@ impl Cloud {
             }
             self.step();
         }
-        panic!("starts {:?}; {:#?}", self.starts, self.office.core.state().machines("cpu"));
+        panic!("starts {:?}; {:#?}", self.starts, self.harness.core.state().machines("cpu"));
     }
 
     pub fn living(&self) -> impl Iterator<Item = &Instance> {
@@ -92,7 +92,7 @@ impl Cloud {
     pub fn lose(&mut self, number: usize) {
         self.instances[number].is_gone = true;
         if let Some(call) = self.instances[number].call {
-            self.office.step(Input::Hangup { call: CallId(call) });
+            self.harness.step(Input::Hangup { call: CallId(call) });
         }
     }
 
@@ -102,22 +102,22 @@ impl Cloud {
         let in_turn = self.capacity.keys().cycle().skip(self.instances.len()).take(self.capacity.len());
         let zone = in_turn.filter(|one| zone.is_empty() || *one == zone).find(has_room)?.clone();
         let dud = self.duds.get_mut(&zone).filter(|duds| **duds > 0).map(|duds| *duds -= 1);
-        let joins_ms = if dud.is_some() { u64::MAX } else { self.office.now_ms + BOOT_MS };
+        let joins_ms = if dud.is_some() { u64::MAX } else { self.harness.now_ms + BOOT_MS };
         self.instances.push(Instance { machine: machine.to_owned(), zone, joins_ms, ..Instance::default() });
         Some(name(self.instances.len() - 1))
     }
 
     fn step(&mut self) {
-        self.office.pass(STEP_MS);
-        for call in std::mem::take(&mut self.office.fleet) {
+        self.harness.pass(STEP_MS);
+        for call in std::mem::take(&mut self.harness.fleet) {
             if call[0].task == FleetTask::Start {
                 self.starts.push((call[0].zone.clone(), call.len()));
             }
             let done = call.into_iter().map(|order| self.carry_out(order)).collect();
-            self.office.step(Input::Fleet(done));
+            self.harness.step(Input::Fleet(done));
         }
         for number in 0..self.instances.len() {
-            if !self.instances[number].is_gone && self.office.now_ms >= self.instances[number].joins_ms {
+            if !self.instances[number].is_gone && self.harness.now_ms >= self.instances[number].joins_ms {
                 self.work(number);
             }
         }
@@ -149,21 +149,21 @@ impl Cloud {
 
     /// One step of a worker.
     fn work(&mut self, number: usize) {
-        let (office, instance) = (&mut self.office, &mut self.instances[number]);
+        let (harness, instance) = (&mut self.harness, &mut self.instances[number]);
         let call = *instance.call.get_or_insert_with(|| {
             self.calls += 1;
             let labels = [("zone", &*instance.zone), (proto::gang::LABEL, "on"), (proto::archives::LABEL, "on")];
             let labels = labels.map(|(name, value)| (name.to_owned(), value.to_owned()));
             let open = OpenSession { pool: "cpu".to_owned(), labels: labels.into(), ..sample::opening() };
-            office.connect(self.calls, sample::caller(&name(number), Role::Worker), open);
+            harness.connect(self.calls, sample::caller(&name(number), Role::Worker), open);
             self.calls
         });
-        office.say(call, Up::Renew(Default::default()));
-        let (now_ms, mut items) = (office.now_ms, Vec::new());
+        harness.say(call, Up::Renew(Default::default()));
+        let (now_ms, mut items) = (harness.now_ms, Vec::new());
         let mut report = |key: AttemptKey, item| items.push(ReportItem { attempt: Some(key), item: Some(item) });
-        for given in office.instructions(call) {
+        for given in harness.instructions(call) {
             for key in given.grants.iter().filter_map(|grant| grant.attempt) {
-                let is_node = office.core.state().job(key.job_id).is_some_and(|job| job.nodes > 0);
+                let is_node = harness.core.state().job(key.job_id).is_some_and(|job| job.nodes > 0);
                 instance.attempts.push((key, if is_node { u64::MAX } else { now_ms + self.run_ms }));
                 if is_node {
                     report(key, Item::Ready(NodeReady { address: format!("10.0.0.{}", number + 1), port: 29_500 }));
@@ -188,7 +188,7 @@ impl Cloud {
         if !items.is_empty() {
             let first_sequence = instance.reported + 1;
             instance.reported += items.len() as u64;
-            office.say(call, Up::Report(Report { first_sequence, items }));
+            harness.say(call, Up::Report(Report { first_sequence, items }));
         }
     }
 }

@@ -5,17 +5,17 @@ use coordinator_core::{CallId, Input, answered_anywhere};
 use proto::internal::call_request::Request;
 use proto::v1::{CancelJobRequest, ListQueuesRequest};
 
-use crate::office::{Office, settings};
+use crate::office::{Harness, settings};
 
 /// A follower with five applied entries.
-fn follower() -> Office {
-    let mut follower = Office { by_hand: true, ..Office::new(settings()) };
+fn follower() -> Harness {
+    let mut follower = Harness { by_hand: true, ..Harness::new(settings()) };
     follower.step(Input::Led(true));
     follower.apply(5);
     follower
 }
 
-impl Office {
+impl Harness {
     fn apply(&mut self, until: u64) {
         for index in self.core.applied_index() + 1..=until {
             self.step(Input::Committed { index, term: 1, data: Bytes::new() });

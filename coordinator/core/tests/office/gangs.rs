@@ -9,7 +9,7 @@ use proto::v1::{
 };
 
 use crate::{
-    office::Office,
+    office::Harness,
     sample::{self, FIRST},
 };
 
@@ -17,81 +17,81 @@ fn node(ordinal: u32) -> AttemptKey {
     AttemptKey { ordinal, ..FIRST }
 }
 
-fn join(office: &mut Office, number: u64, labels: &[&str]) {
+fn join(harness: &mut Harness, number: u64, labels: &[&str]) {
     let labels = labels.iter().map(|label| ((*label).to_owned(), "on".to_owned())).collect();
     let caller = sample::caller(&format!("worker-{number}"), Role::Worker);
-    office.connect(number, caller, OpenSession { labels, ..sample::opening() });
+    harness.connect(number, caller, OpenSession { labels, ..sample::opening() });
 }
 
 /// Workers 1 and 2 hold the nodes of job 1.
-fn office(spec: JobSpec) -> Office {
-    let mut office = Office::leader();
+fn harness(spec: JobSpec) -> Harness {
+    let mut harness = Harness::leader();
     for number in [1, 2] {
-        join(&mut office, number, &[proto::gang::LABEL, proto::archives::LABEL]);
+        join(&mut harness, number, &[proto::gang::LABEL, proto::archives::LABEL]);
     }
-    office.submit(10, JobSpec { nodes: 2, ..spec });
-    assert!(office.core.state().holds(1, &node(0)) && office.core.state().holds(2, &node(1)));
-    office.answers.clear();
-    office
+    harness.submit(10, JobSpec { nodes: 2, ..spec });
+    assert!(harness.core.state().holds(1, &node(0)) && harness.core.state().holds(2, &node(1)));
+    harness.answers.clear();
+    harness
 }
 
-fn ready(office: &mut Office, stream: u64, rank: u32) {
+fn ready(harness: &mut Harness, stream: u64, rank: u32) {
     let item = Some(Item::Ready(NodeReady { address: format!("10.0.0.{rank}"), port: 20_000 + rank }));
     let items = vec![ReportItem { attempt: Some(node(rank)), item }];
-    office.say(stream, Up::Report(Report { first_sequence: 1, items }));
+    harness.say(stream, Up::Report(Report { first_sequence: 1, items }));
 }
 
 /// The worker of a node resumes its session on a new stream.
-fn resume(office: &mut Office, stream: u64, rank: u32) {
+fn resume(harness: &mut Harness, stream: u64, rank: u32) {
     let session = u64::from(rank) + 1;
     let resume = Some(Resume { session, connection: stream, held: vec![node(rank)], ..Resume::default() });
     let caller = sample::caller(&format!("worker-{session}"), Role::Worker);
-    office.connect(stream, caller, OpenSession { resume, ..OpenSession::default() });
+    harness.connect(stream, caller, OpenSession { resume, ..OpenSession::default() });
 }
 
-fn starts(office: &mut Office, stream: u64) -> Vec<StartNode> {
-    office.instructions(stream).into_iter().flat_map(|given| given.starts).collect()
+fn starts(harness: &mut Harness, stream: u64) -> Vec<StartNode> {
+    harness.instructions(stream).into_iter().flat_map(|given| given.starts).collect()
 }
 
 #[test]
 fn the_barrier_outlasts_a_change_of_leader() {
-    let mut office = office(sample::job());
-    ready(&mut office, 1, 0);
-    assert_eq!(starts(&mut office, 1), []);
-    office.change_leader();
-    resume(&mut office, 22, 1);
-    assert_eq!(starts(&mut office, 22), []);
+    let mut harness = harness(sample::job());
+    ready(&mut harness, 1, 0);
+    assert_eq!(starts(&mut harness, 1), []);
+    harness.change_leader();
+    resume(&mut harness, 22, 1);
+    assert_eq!(starts(&mut harness, 22), []);
 
-    ready(&mut office, 22, 1);
+    ready(&mut harness, 22, 1);
     let addresses = vec!["10.0.0.0".to_owned(), "10.0.0.1".to_owned()];
     let start = |rank| StartNode { attempt: Some(node(rank)), addresses: addresses.clone(), port: 20_000 };
-    assert_eq!(starts(&mut office, 22), [start(1)]);
+    assert_eq!(starts(&mut harness, 22), [start(1)]);
     // Node 0 was away when the barrier opened, and hears of it from yet another leader.
-    office.change_leader();
-    resume(&mut office, 31, 0);
-    assert_eq!(starts(&mut office, 31), [start(0)]);
-    office.core.state().check().unwrap();
+    harness.change_leader();
+    resume(&mut harness, 31, 0);
+    assert_eq!(starts(&mut harness, 31), [start(0)]);
+    harness.core.state().check().unwrap();
 }
 
 #[test]
 fn the_checkpoint_is_deleted_only_when_all_nodes_have_succeeded() {
     let checkpoint = Some(Checkpoint { path: "ckpt".to_owned(), interval: None });
-    let mut office = office(JobSpec { checkpoint, ..sample::job() });
-    let deletions = |office: &mut Office, worker| {
-        let publications = office.instructions(worker).into_iter().flat_map(|given| given.publications);
+    let mut harness = harness(JobSpec { checkpoint, ..sample::job() });
+    let deletions = |harness: &mut Harness, worker| {
+        let publications = harness.instructions(worker).into_iter().flat_map(|given| given.publications);
         publications.filter(|publish| publish.has_checkpoint).count()
     };
-    office.report_end(1, 1, node(0), sample::success());
-    assert_eq!(deletions(&mut office, 1), 0);
-    office.report_end(2, 1, node(1), sample::success());
-    assert_eq!((deletions(&mut office, 1), deletions(&mut office, 2)), (1, 0));
+    harness.report_end(1, 1, node(0), sample::success());
+    assert_eq!(deletions(&mut harness, 1), 0);
+    harness.report_end(2, 1, node(1), sample::success());
+    assert_eq!((deletions(&mut harness, 1), deletions(&mut harness, 2)), (1, 0));
 }
 
 #[test]
 fn a_node_enters_the_nodes_of_its_own_attempt_and_no_other_task() {
-    let mut office = office(sample::job());
-    office.connect_worker(3);
-    office.submit(11, sample::job());
+    let mut harness = harness(sample::job());
+    harness.connect_worker(3);
+    harness.submit(11, sample::job());
     let plain = AttemptKey { job_id: 2, ..FIRST };
     for (call, worker, caller, (job_id, index, attempt), is_allowed) in [
         (20, 1, node(0), (1, 1, 1), true),
@@ -103,28 +103,28 @@ fn a_node_enters_the_nodes_of_its_own_attempt_and_no_other_task() {
     ] {
         let step = ExecTaskRequest { job_id, index: Some(index), attempt, exec_id: "a".to_owned(), step: None };
         let worker = sample::caller(&format!("worker-{worker}"), Role::Worker);
-        office.open(call, worker, sample::of_task(caller, Request::ExecTask(step)));
-        let refused = office.refused.iter().find(|(to, _)| *to == CallId(call)).map(|(_, refused)| &*refused.reason);
+        harness.open(call, worker, sample::of_task(caller, Request::ExecTask(step)));
+        let refused = harness.refused.iter().find(|(to, _)| *to == CallId(call)).map(|(_, refused)| &*refused.reason);
         assert_eq!(refused, (!is_allowed).then_some("PERMISSION_DENIED"), "call {call}");
-        let was_passed_on = office.heard(2).iter().any(|message| matches!(message, Down::Exec(_)));
+        let was_passed_on = harness.heard(2).iter().any(|message| matches!(message, Down::Exec(_)));
         assert_eq!(was_passed_on, is_allowed, "call {call}");
     }
 }
 
 #[test]
 fn an_old_worker_gets_no_node_even_with_the_label() {
-    let mut office = Office::leader();
-    join(&mut office, 1, &[proto::gang::LABEL]);
-    join(&mut office, 2, &[proto::archives::LABEL]);
-    office.submit(10, JobSpec { nodes: 1, ..sample::job() });
-    assert_eq!(office.core.state().job(1).unwrap().tasks.unwrap().queued, 1);
-    join(&mut office, 3, &[proto::gang::LABEL, proto::archives::LABEL]);
-    assert!(office.core.state().holds(3, &FIRST));
+    let mut harness = Harness::leader();
+    join(&mut harness, 1, &[proto::gang::LABEL]);
+    join(&mut harness, 2, &[proto::archives::LABEL]);
+    harness.submit(10, JobSpec { nodes: 1, ..sample::job() });
+    assert_eq!(harness.core.state().job(1).unwrap().tasks.unwrap().queued, 1);
+    join(&mut harness, 3, &[proto::gang::LABEL, proto::archives::LABEL]);
+    assert!(harness.core.state().holds(3, &FIRST));
 }
 
 #[test]
 fn options_that_do_not_go_together_are_refused() {
-    let mut office = Office::leader();
+    let mut harness = Harness::leader();
     let gang = || JobSpec { nodes: 2, ..sample::job() };
     let array = Some(TaskArray { ranges: vec![proto::v1::IndexRange { first: 0, last: 1, step: 1 }], rows: None });
     for (field, spec) in [
@@ -139,7 +139,7 @@ fn options_that_do_not_go_together_are_refused() {
         ("takes_input", JobSpec { takes_input: true, ..gang() }),
         ("fork_server", JobSpec { fork_server: Some(ForkServer::default()), ..gang() }),
     ] {
-        office.submit(10, spec);
-        assert_eq!(office.refused.pop().map(|(_, refused)| refused.field).as_deref(), Some(field));
+        harness.submit(10, spec);
+        assert_eq!(harness.refused.pop().map(|(_, refused)| refused.field).as_deref(), Some(field));
     }
 }

@@ -7,7 +7,7 @@ use proto::{
     v1::{self, SeriesMetric, SeriesScope, TaskState, count_jobs_request::GroupBy},
 };
 
-use crate::{grid::Grid, office::Office, pools, sample};
+use crate::{grid::Grid, office::Harness, pools, sample};
 
 fn admin() -> Caller {
     sample::caller("ann", v1::Role::Client)
@@ -20,30 +20,30 @@ fn submitter(name: &str) -> Caller {
 }
 
 /// Makes a call, and computes its answer as a coordinator's thread would.
-fn ask(office: &mut Office, caller: &Caller, request: Request) -> Result<Response, Refusal> {
-    let number = 10_000 + office.finished.len() as u64;
-    office.open(number, caller.clone(), request);
-    for effect in std::mem::take(&mut office.others) {
+fn ask(harness: &mut Harness, caller: &Caller, request: Request) -> Result<Response, Refusal> {
+    let number = 10_000 + harness.finished.len() as u64;
+    harness.open(number, caller.clone(), request);
+    for effect in std::mem::take(&mut harness.others) {
         if let Effect::Summarize { call, summary } = effect {
-            office.step(Input::Summarized { call, result: summary.compute(&Samples::default()) });
+            harness.step(Input::Summarized { call, result: summary.compute(&Samples::default()) });
         }
     }
-    let answer = office.answers.iter().find(|(call, _)| *call == CallId(number)).map(|(_, answer)| answer.clone());
-    answer.ok_or_else(|| office.refused.iter().find(|(call, _)| *call == CallId(number)).unwrap().1.clone())
+    let answer = harness.answers.iter().find(|(call, _)| *call == CallId(number)).map(|(_, answer)| answer.clone());
+    answer.ok_or_else(|| harness.refused.iter().find(|(call, _)| *call == CallId(number)).unwrap().1.clone())
 }
 
 /// The answer of a call that must succeed.
 macro_rules! answer {
-    ($office:expr, $caller:expr, $call:ident($request:expr) -> $answer:ident) => {
-        match ask($office, $caller, Request::$call($request)) {
+    ($harness:expr, $caller:expr, $call:ident($request:expr) -> $answer:ident) => {
+        match ask($harness, $caller, Request::$call($request)) {
             Ok(Response::$answer(answer)) => answer,
             other => panic!("{other:?}"),
         }
     };
 }
 
-fn submit(office: &mut Office, caller: &Caller, spec: v1::JobSpec) {
-    ask(office, caller, sample::submit("", spec)).unwrap();
+fn submit(harness: &mut Harness, caller: &Caller, spec: v1::JobSpec) {
+    ask(harness, caller, sample::submit("", spec)).unwrap();
 }
 
 fn array(first: u64, last: u64, step: u64) -> v1::JobSpec {
@@ -58,15 +58,15 @@ fn after(jobs: &[u64]) -> v1::JobSpec {
 }
 
 /// A leader with the worker `w1`, which is call 1.
-fn with_cpus(cpus: u64) -> Office {
-    let mut office = Office::leader();
+fn with_cpus(cpus: u64) -> Harness {
+    let mut harness = Harness::leader();
     let capacity = Some(v1::Capacity { cpu_milli: cpus * 1_000, ..Default::default() });
-    office.connect(1, sample::caller("w1", v1::Role::Worker), v1::OpenSession { capacity, ..sample::opening() });
-    office
+    harness.connect(1, sample::caller("w1", v1::Role::Worker), v1::OpenSession { capacity, ..sample::opening() });
+    harness
 }
 
 /// Ends the first attempts of job 1's tasks in order, each given as its start and end in seconds, and its exit code.
-fn end_tasks(office: &mut Office, runs: &[(i64, i64, i32)]) {
+fn end_tasks(harness: &mut Harness, runs: &[(i64, i64, i32)]) {
     for (&(start_s, end_s, exit_code), ordinal) in runs.iter().zip(0..) {
         let run_ms = (end_s - start_s) as u64 * 1_000;
         let ended = v1::Ended {
@@ -78,7 +78,7 @@ fn end_tasks(office: &mut Office, runs: &[(i64, i64, i32)]) {
             max_memory_kib: u64::from(ordinal + 1) << 10,
             ..sample::success()
         };
-        office.report_end(1, u64::from(ordinal) + 1, v1::AttemptKey { ordinal, ..sample::FIRST }, ended);
+        harness.report_end(1, u64::from(ordinal) + 1, v1::AttemptKey { ordinal, ..sample::FIRST }, ended);
     }
 }
 
@@ -88,12 +88,12 @@ fn at(seconds: i64) -> Option<Timestamp> {
 
 #[test]
 fn counts_and_lists_agree_for_every_filter_and_caller() {
-    let (mut office, bob) = (with_cpus(1), submitter("bob"));
+    let (mut harness, bob) = (with_cpus(1), submitter("bob"));
     let named = |name: &str, spec| v1::JobSpec { name: name.to_owned(), ..spec };
-    submit(&mut office, &admin(), named("Train-1", array(0, 9, 1)));
-    submit(&mut office, &bob, named("pretrain", v1::JobSpec { hold: true, ..sample::job() }));
-    submit(&mut office, &bob, named("eval", sample::job()));
-    ask(&mut office, &bob, sample::cancel(3)).unwrap();
+    submit(&mut harness, &admin(), named("Train-1", array(0, 9, 1)));
+    submit(&mut harness, &bob, named("pretrain", v1::JobSpec { hold: true, ..sample::job() }));
+    submit(&mut harness, &bob, named("eval", sample::job()));
+    ask(&mut harness, &bob, sample::cancel(3)).unwrap();
     let all = v1::ListJobsRequest { all: true, ..Default::default() };
     let table: [(v1::ListJobsRequest, &[u64], &[u64]); 6] = [
         (Default::default(), &[1], &[2]),
@@ -105,10 +105,10 @@ fn counts_and_lists_agree_for_every_filter_and_caller() {
     ];
     for (filter, for_admin, for_bob) in table {
         for (caller, expected) in [(admin(), for_admin), (bob.clone(), for_bob)] {
-            let listed = answer!(&mut office, &caller, ListJobs(filter.clone()) -> ListJobs).jobs;
+            let listed = answer!(&mut harness, &caller, ListJobs(filter.clone()) -> ListJobs).jobs;
             assert_eq!(listed.iter().map(|job| job.id).collect::<Vec<_>>(), expected, "{filter:?}");
             let count = v1::CountJobsRequest { filter: Some(filter.clone()), ..Default::default() };
-            let total = answer!(&mut office, &caller, CountJobs(count) -> JobCounts).total.unwrap();
+            let total = answer!(&mut harness, &caller, CountJobs(count) -> JobCounts).total.unwrap();
             let (jobs, tasks) = (total.jobs.unwrap(), total.tasks.unwrap());
             assert_eq!(jobs.running + jobs.queued + jobs.cancelled, expected.len() as u64, "{filter:?}");
             assert_eq!(tasks.queued, listed.iter().map(|job| job.tasks.unwrap().queued).sum::<u64>(), "{filter:?}");
@@ -119,29 +119,29 @@ fn counts_and_lists_agree_for_every_filter_and_caller() {
 
 #[test]
 fn the_largest_groups_are_shown_and_the_rest_is_counted() {
-    let mut office = Office::leader();
+    let mut harness = Harness::leader();
     let of_team = |team: u32| v1::JobSpec { labels: [("team".to_owned(), team.to_string())].into(), ..sample::job() };
     let specs = (0..250).chain([7, 7]).map(of_team).chain([sample::job(), sample::job()]).collect();
-    ask(&mut office, &admin(), Request::SubmitJobs(v1::SubmitJobsRequest { specs, ..Default::default() })).unwrap();
+    ask(&mut harness, &admin(), Request::SubmitJobs(v1::SubmitJobsRequest { specs, ..Default::default() })).unwrap();
     let count = v1::CountJobsRequest { filter: None, group_by: GroupBy::Label.into(), label: "team".to_owned() };
-    let counts = answer!(&mut office, &admin(), CountJobs(count) -> JobCounts);
+    let counts = answer!(&mut harness, &admin(), CountJobs(count) -> JobCounts);
     let largest: Vec<_> = counts.groups[..2].iter().map(|group| (&*group.key, group.jobs.unwrap().queued)).collect();
     assert_eq!((largest, counts.groups.len(), counts.ungrouped_jobs), (vec![("7", 3), ("", 2)], 200, 51));
 }
 
 #[test]
 fn every_cell_of_a_task_map_counts_what_a_list_shows() {
-    let mut office = with_cpus(4);
-    submit(&mut office, &admin(), array(10, 3_007, 3));
-    end_tasks(&mut office, &[(1, 2, 0), (1, 2, 3)]);
+    let mut harness = with_cpus(4);
+    submit(&mut harness, &admin(), array(10, 3_007, 3));
+    end_tasks(&mut harness, &[(1, 2, 0), (1, 2, 3)]);
     let ranges = vec![v1::IndexRange { first: 700, last: 1_900, step: 6 }];
     let cancel = v1::CancelJobRequest { job_id: 1, ranges, ..Default::default() };
-    ask(&mut office, &admin(), Request::CancelJob(cancel)).unwrap();
+    ask(&mut harness, &admin(), Request::CancelJob(cancel)).unwrap();
     let list = v1::ListTasksRequest { job_id: 1, ..Default::default() };
-    let tasks = answer!(&mut office, &admin(), ListTasks(list) -> ListTasks).tasks;
+    let tasks = answer!(&mut harness, &admin(), ListTasks(list) -> ListTasks).tasks;
     for (first, count, cells) in [(0, 0, 0), (0, 0, 1), (0, 0, 7), (250, 13, 5), (999, u32::MAX, 3), (u32::MAX, 1, 1)] {
         let request = v1::GetTaskMapRequest { job_id: 1, first, count, cells };
-        let map = answer!(&mut office, &admin(), GetTaskMap(request) -> TaskMap);
+        let map = answer!(&mut harness, &admin(), GetTaskMap(request) -> TaskMap);
         assert!(cells == 0 || map.cells <= cells);
         let covered = &tasks[map.first as usize..][..map.count as usize];
         let expected = || covered.chunks(map.tasks_per_cell as usize);
@@ -166,21 +166,21 @@ fn every_cell_of_a_task_map_counts_what_a_list_shows() {
 
 #[test]
 fn a_map_of_ten_million_waiting_tasks_has_a_bounded_number_of_cells() {
-    let mut office = Office::leader();
-    submit(&mut office, &admin(), sample::job());
-    submit(&mut office, &admin(), v1::JobSpec { array: array(1, 10_000_000, 1).array, ..after(&[1]) });
+    let mut harness = Harness::leader();
+    submit(&mut harness, &admin(), sample::job());
+    submit(&mut harness, &admin(), v1::JobSpec { array: array(1, 10_000_000, 1).array, ..after(&[1]) });
     let request = v1::GetTaskMapRequest { job_id: 2, cells: u32::MAX, ..Default::default() };
-    let map = answer!(&mut office, &admin(), GetTaskMap(request) -> TaskMap);
+    let map = answer!(&mut harness, &admin(), GetTaskMap(request) -> TaskMap);
     assert_eq!((map.cells, map.waiting.iter().sum::<u32>()), (65_360, 10_000_000));
 }
 
 #[test]
 fn a_timeline_lists_few_attempts_and_sums_up_many() {
-    let mut office = with_cpus(4);
-    submit(&mut office, &admin(), array(5, 8, 1));
-    end_tasks(&mut office, &[(10, 30, 0), (15, 20, 3), (30, 40, 0)]);
+    let mut harness = with_cpus(4);
+    submit(&mut harness, &admin(), array(5, 8, 1));
+    end_tasks(&mut harness, &[(10, 30, 0), (15, 20, 3), (30, 40, 0)]);
     let whole = v1::GetTimelineRequest { job_id: 1, ..Default::default() };
-    let timeline = answer!(&mut office, &admin(), GetTimeline(whole.clone()) -> Timeline);
+    let timeline = answer!(&mut harness, &admin(), GetTimeline(whole.clone()) -> Timeline);
     let mut attempts: Vec<_> = timeline.attempts.iter().map(|one| (one.index, one.state(), one.end_ms)).collect();
     attempts.sort();
     let expected = [
@@ -192,11 +192,11 @@ fn a_timeline_lists_few_attempts_and_sums_up_many() {
     assert_eq!((&attempts[..], timeline.end_time, timeline.workers.len()), (&expected[..], at(40), 0));
 
     let late = v1::GetTimelineRequest { start_time: at(35), ..whole.clone() };
-    assert_eq!(answer!(&mut office, &admin(), GetTimeline(late) -> Timeline).attempts[0].index, 7);
+    assert_eq!(answer!(&mut harness, &admin(), GetTimeline(late) -> Timeline).attempts[0].index, 7);
 
     let summed =
         v1::GetTimelineRequest { start_time: at(10), end_time: at(50), max_attempts: 2, intervals: 4, ..whole };
-    let timeline = answer!(&mut office, &admin(), GetTimeline(summed) -> Timeline);
+    let timeline = answer!(&mut harness, &admin(), GetTimeline(summed) -> Timeline);
     let (running, failed) = (vec![1.5, 1.0, 1.0, 0.0], vec![0, 1, 0, 0]);
     let expected = v1::WorkerOccupancy { worker: "w1".to_owned(), attempt_count: 3, running, failed };
     assert_eq!((timeline.attempts, timeline.workers, timeline.other_workers), (vec![], vec![expected], None));
@@ -204,11 +204,11 @@ fn a_timeline_lists_few_attempts_and_sums_up_many() {
 
 #[test]
 fn workers_beyond_the_limit_share_one_row() {
-    let mut office = Office::leader();
-    (1..=203).for_each(|number| office.connect_worker(number));
-    submit(&mut office, &admin(), array(1, 203, 1));
+    let mut harness = Harness::leader();
+    (1..=203).for_each(|number| harness.connect_worker(number));
+    submit(&mut harness, &admin(), array(1, 203, 1));
     let request = v1::GetTimelineRequest { job_id: 1, max_attempts: 1, intervals: u32::MAX, ..Default::default() };
-    let timeline = answer!(&mut office, &admin(), GetTimeline(request) -> Timeline);
+    let timeline = answer!(&mut harness, &admin(), GetTimeline(request) -> Timeline);
     let others = timeline.other_workers.unwrap();
     assert_eq!((timeline.workers.len(), timeline.other_worker_count), (200, 3));
     assert_eq!((others.attempt_count, others.running.len()), (3, 500));
@@ -216,12 +216,12 @@ fn workers_beyond_the_limit_share_one_row() {
 
 #[test]
 fn a_workers_timeline_has_only_the_jobs_in_sight() {
-    let (mut office, bob) = (with_cpus(2), submitter("bob"));
-    submit(&mut office, &admin(), sample::job());
-    submit(&mut office, &bob, sample::job());
+    let (mut harness, bob) = (with_cpus(2), submitter("bob"));
+    submit(&mut harness, &admin(), sample::job());
+    submit(&mut harness, &bob, sample::job());
     let mut jobs = |caller: &Caller, worker: &str| {
         let request = v1::GetTimelineRequest { worker: worker.to_owned(), ..Default::default() };
-        let timeline = answer!(&mut office, caller, GetTimeline(request) -> Timeline);
+        let timeline = answer!(&mut harness, caller, GetTimeline(request) -> Timeline);
         timeline.attempts.iter().map(|attempt| attempt.job_id).collect::<Vec<_>>()
     };
     assert_eq!([jobs(&admin(), "w1"), jobs(&bob, "w1"), jobs(&admin(), "w2")], [vec![2, 1], vec![2], vec![]]);
@@ -229,13 +229,13 @@ fn a_workers_timeline_has_only_the_jobs_in_sight() {
 
 #[test]
 fn usage_is_summed_over_the_finished_tasks() {
-    let mut office = with_cpus(4);
-    submit(&mut office, &admin(), array(5, 8, 1));
+    let mut harness = with_cpus(4);
+    submit(&mut harness, &admin(), array(5, 8, 1));
     let request = v1::GetJobUsageRequest { job_id: 1 };
-    let usage = answer!(&mut office, &admin(), GetJobUsage(request) -> JobUsage);
+    let usage = answer!(&mut harness, &admin(), GetJobUsage(request) -> JobUsage);
     assert_eq!((usage.requested.unwrap().cpu_milli, usage.measured_tasks, usage.seconds), (1_000, 0, None));
-    end_tasks(&mut office, &[(10, 30, 0), (10, 42, 3), (10, 12, 0)]);
-    let usage = answer!(&mut office, &admin(), GetJobUsage(request) -> JobUsage);
+    end_tasks(&mut harness, &[(10, 30, 0), (10, 42, 3), (10, 12, 0)]);
+    let usage = answer!(&mut harness, &admin(), GetJobUsage(request) -> JobUsage);
     let v1::Distribution { min, mean, p50, p95, max, max_index, histogram } = usage.seconds.unwrap();
     assert_eq!(([min, mean, p50, p95, max], max_index), ([2.0, 18.0, 20.0, 32.0, 32.0], 6));
     assert_eq!((0..32).filter(|bin| histogram[*bin] == 1).collect::<Vec<_>>(), [2, 20, 31]);
@@ -244,13 +244,13 @@ fn usage_is_summed_over_the_finished_tasks() {
 
 #[test]
 fn a_flow_reaches_both_ways_but_not_through_jobs_out_of_sight() {
-    let (mut office, bob) = (Office::leader(), submitter("bob"));
+    let (mut harness, bob) = (Harness::leader(), submitter("bob"));
     for spec in [after(&[]), after(&[1]), after(&[1]), after(&[2, 3]), after(&[])] {
-        submit(&mut office, &bob, spec);
+        submit(&mut harness, &bob, spec);
     }
-    submit(&mut office, &admin(), after(&[4, 5]));
+    submit(&mut harness, &admin(), after(&[4, 5]));
     let mut flow = |caller: &Caller, max_jobs| {
-        let flow = answer!(&mut office, caller, GetFlow(v1::GetFlowRequest { job_id: 2, max_jobs }) -> Flow);
+        let flow = answer!(&mut harness, caller, GetFlow(v1::GetFlowRequest { job_id: 2, max_jobs }) -> Flow);
         let jobs: Vec<u64> = flow.jobs.iter().map(|job| job.id).collect();
         let edges: Vec<u64> = flow.edges.iter().map(|edge| 10 * edge.from + edge.to).collect();
         (jobs, edges, flow.hidden_jobs, flow.truncated)
@@ -262,24 +262,24 @@ fn a_flow_reaches_both_ways_but_not_through_jobs_out_of_sight() {
 
 #[test]
 fn the_cost_of_a_pool_includes_its_idle_machines() {
-    let mut office = Office::leader();
+    let mut harness = Harness::leader();
     let prices = vec![v1::MachinePrice { instance_type: "m7i".to_owned(), micros_an_hour: 250_000 }];
     let machine = Some(pools::MACHINE);
     pools::set(
-        &mut office,
+        &mut harness,
         "cpu",
         v1::PoolSettings { min: Some(3), max: Some(3), machine, prices, ..Default::default() },
     );
-    office.pass(1_000);
+    harness.pass(1_000);
     for number in [1, 2] {
         let labels = [("instance_type".to_owned(), "m7i".to_owned())].into();
         let open = v1::OpenSession { pool: "cpu".to_owned(), labels, ..sample::opening() };
-        office.connect(10 + number, sample::caller(&format!("cpu-{number}"), v1::Role::Worker), open);
+        harness.connect(10 + number, sample::caller(&format!("cpu-{number}"), v1::Role::Worker), open);
     }
-    submit(&mut office, &admin(), sample::job());
+    submit(&mut harness, &admin(), sample::job());
     let mut current = |scope: SeriesScope, metric: SeriesMetric| {
         let request = v1::GetSeriesRequest { scope: scope.into(), ..Default::default() };
-        let set = answer!(&mut office, &submitter("bob"), GetSeries(request) -> SeriesSet);
+        let set = answer!(&mut harness, &submitter("bob"), GetSeries(request) -> SeriesSet);
         set.series.iter().find(|series| series.metric() == metric).unwrap().current.unwrap()
     };
     let table = [
@@ -308,18 +308,18 @@ fn about(job_id: u64) -> [Request; 4] {
 
 #[test]
 fn a_job_that_is_missing_or_out_of_sight_is_refused() {
-    let mut office = Office::leader();
-    submit(&mut office, &admin(), sample::job());
+    let mut harness = Harness::leader();
+    submit(&mut harness, &admin(), sample::job());
     for (caller, job, code) in [(submitter("bob"), 1, 7), (admin(), 2, 5)] {
         for request in about(job) {
-            assert_eq!(ask(&mut office, &caller, request.clone()).unwrap_err().code, code, "{request:?}");
+            assert_eq!(ask(&mut harness, &caller, request.clone()).unwrap_err().code, code, "{request:?}");
         }
     }
 }
 
 #[test]
 fn a_wrong_request_is_refused_by_its_field() {
-    let mut office = Office::leader();
+    let mut harness = Harness::leader();
     let count = |group_by: i32| Request::CountJobs(v1::CountJobsRequest { group_by, ..Default::default() });
     let series = |scope: SeriesScope, name: &str, seconds| {
         let (name, window) = (name.to_owned(), Some(Duration { seconds, nanos: 0 }));
@@ -342,7 +342,7 @@ fn a_wrong_request_is_refused_by_its_field() {
         (series(SeriesScope::Pool, "gpu", 60), "name"),
     ];
     for (request, field) in table {
-        assert_eq!(ask(&mut office, &admin(), request.clone()).unwrap_err().field, field, "{request:?}");
+        assert_eq!(ask(&mut harness, &admin(), request.clone()).unwrap_err().field, field, "{request:?}");
     }
 }
 

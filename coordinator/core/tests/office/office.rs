@@ -1,4 +1,4 @@
-//! A coordinator of a grid of one.
+//! The test harness: the only coordinator of a grid.
 
 use bytes::Bytes;
 use coordinator_core::{CallId, Core, Effect, FleetOrder, Input, Settings};
@@ -14,7 +14,7 @@ use crate::sample;
 pub const TERM: u64 = 2;
 
 /// One coordinator whose proposals are committed at once, as in a grid of one, or by hand.
-pub struct Office {
+pub struct Harness {
     pub core: Core,
     pub index: u64,
     pub now_ms: u64,
@@ -40,7 +40,7 @@ pub fn settings() -> Settings {
     Settings::new("c".to_owned(), 7)
 }
 
-impl Office {
+impl Harness {
     /// A follower with an empty log.
     pub fn new(settings: Settings) -> Self {
         Self {
@@ -67,7 +67,7 @@ impl Office {
 
     pub fn leading(mut self) -> Self {
         self.elect();
-        self.take_office();
+        self.start_leading();
         self
     }
 
@@ -133,7 +133,7 @@ impl Office {
     }
 
     /// Commits the first entry of the term, which a new leader waits for.
-    pub fn take_office(&mut self) {
+    pub fn start_leading(&mut self) {
         self.commit(Bytes::new());
         self.step(Input::Tick);
     }
@@ -141,7 +141,7 @@ impl Office {
     pub fn change_leader(&mut self) {
         self.step(Input::Role { term: TERM, leading: false });
         self.elect();
-        self.take_office();
+        self.start_leading();
     }
 
     pub fn open(&mut self, call: u64, caller: Caller, request: Request) {

@@ -7,80 +7,80 @@ use proto::v1::{
     open_session::Resume,
 };
 
-use crate::{office::Office, sample};
+use crate::{office::Harness, sample};
 
 /// Connects worker `number`. Only the second build names its machine.
-fn connect(office: &mut Office, number: u64, is_first_build: bool) {
+fn connect(harness: &mut Harness, number: u64, is_first_build: bool) {
     let machine = (!is_first_build).then(|| Machine { id: number.to_string(), ..Machine::default() });
     let open = OpenSession { version: "0.1.0".to_owned(), machine, ..sample::opening() };
-    office.connect(number, sample::caller(&format!("worker-{number}"), Role::Worker), open);
+    harness.connect(number, sample::caller(&format!("worker-{number}"), Role::Worker), open);
 }
 
 /// The commands of the jobs that were sent to a worker.
-fn commands(office: &mut Office, worker: u64) -> Vec<String> {
-    let jobs = office.instructions(worker).into_iter().flat_map(|instructions| instructions.jobs);
+fn commands(harness: &mut Harness, worker: u64) -> Vec<String> {
+    let jobs = harness.instructions(worker).into_iter().flat_map(|instructions| instructions.jobs);
     jobs.flat_map(|job| job.spec.unwrap().command).collect()
 }
 
 #[test]
 fn each_worker_gets_a_new_job_in_the_syntax_that_it_reads() {
     for (is_first_build, expected) in [(true, "{{{{print}}}}x{{{{ }}}}"), (false, "{{{print}}}x{{ }}")] {
-        let mut office = Office::leader();
-        connect(&mut office, 1, is_first_build);
-        office.submit(2, JobSpec { command: vec!["{{{print}}}x{{ }}".to_owned()], ..sample::job() });
-        assert_eq!(commands(&mut office, 1), [expected]);
+        let mut harness = Harness::leader();
+        connect(&mut harness, 1, is_first_build);
+        harness.submit(2, JobSpec { command: vec!["{{{print}}}x{{ }}".to_owned()], ..sample::job() });
+        assert_eq!(commands(&mut harness, 1), [expected]);
     }
 }
 
 #[test]
 fn a_job_with_standard_input_waits_for_a_worker_that_passes_it_on() {
-    let mut office = Office::leader();
-    connect(&mut office, 1, true);
-    office.submit(3, JobSpec { takes_input: true, ..sample::job() });
-    office.ask(4, Request::ExplainJob(ExplainJobRequest { job_id: 1, index: None }));
-    let Some((_, Response::Explanation(explanation))) = office.answers.last() else { panic!("no answer") };
+    let mut harness = Harness::leader();
+    connect(&mut harness, 1, true);
+    harness.submit(3, JobSpec { takes_input: true, ..sample::job() });
+    harness.ask(4, Request::ExplainJob(ExplainJobRequest { job_id: 1, index: None }));
+    let Some((_, Response::Explanation(explanation))) = harness.answers.last() else { panic!("no answer") };
     assert!(explanation.reasons.iter().any(|reason| reason.advice == "upgrade the workers"), "{explanation:?}");
 
-    connect(&mut office, 2, false);
-    office.pass(1_000);
-    assert_eq!((commands(&mut office, 1).len(), commands(&mut office, 2).len()), (0, 1));
+    connect(&mut harness, 2, false);
+    harness.pass(1_000);
+    assert_eq!((commands(&mut harness, 1).len(), commands(&mut harness, 2).len()), (0, 1));
 }
 
 #[test]
 fn a_job_with_an_environment_waits_until_the_worker_is_upgraded_in_place() {
-    let mut office = Office::leader();
-    connect(&mut office, 1, false);
-    let session = office.sessions()[0].1;
+    let mut harness = Harness::leader();
+    connect(&mut harness, 1, false);
+    let session = harness.sessions()[0].1;
     let files = vec![LocalFile { path: "requirements.txt".to_owned(), ..LocalFile::default() }];
     let python_environment = Some(PythonEnvironment { requirements: files[0].path.clone(), python: String::new() });
-    office.submit(3, JobSpec { files, python_environment, ..sample::job() });
-    office.pass(1_000);
-    assert!(office.refused.is_empty() && commands(&mut office, 1).is_empty(), "{:?}", office.refused);
+    harness.submit(3, JobSpec { files, python_environment, ..sample::job() });
+    harness.pass(1_000);
+    assert!(harness.refused.is_empty() && commands(&mut harness, 1).is_empty(), "{:?}", harness.refused);
 
     let resume = Some(Resume { session, connection: 2, ..Resume::default() });
     let machine = Some(Machine { id: "1".to_owned(), ..Machine::default() });
     let labels = [(proto::archives::LABEL.to_owned(), "on".to_owned())].into();
     let open = OpenSession { resume, machine, labels, ..sample::opening() };
-    office.connect(2, sample::caller("worker-1", Role::Worker), open);
-    (0..2).for_each(|_| office.pass(1_000));
-    assert_eq!(commands(&mut office, 2).len(), 1);
+    harness.connect(2, sample::caller("worker-1", Role::Worker), open);
+    (0..2).for_each(|_| harness.pass(1_000));
+    assert_eq!(commands(&mut harness, 2).len(), 1);
 }
 
 #[test]
 fn an_old_worker_lists_only_the_outputs_that_its_tasks_read() {
-    let mut office = Office::leader();
-    office.submit(3, JobSpec { hold: true, ..sample::job() });
-    office.submit(4, JobSpec { hold: true, ..sample::job() });
-    connect(&mut office, 1, true);
+    let mut harness = Harness::leader();
+    harness.submit(3, JobSpec { hold: true, ..sample::job() });
+    harness.submit(4, JobSpec { hold: true, ..sample::job() });
+    connect(&mut harness, 1, true);
     let inputs = vec![Input { source: "job:1/result".to_owned(), path: "in".to_owned() }];
-    office.submit(5, JobSpec { inputs, ..sample::job() });
-    connect(&mut office, 2, true);
+    harness.submit(5, JobSpec { inputs, ..sample::job() });
+    connect(&mut harness, 2, true);
     for (call, worker, job_id, is_allowed) in
         [(10, "worker-1", 1, true), (11, "worker-1", 2, false), (12, "worker-2", 1, false)]
     {
         let list = Request::ListOutputs(ListOutputsRequest { job_id, ..ListOutputsRequest::default() });
-        office.open(call, sample::caller(worker, Role::Worker), list);
-        let is_answered = office.answers.iter().any(|(to, _)| *to == CallId(call));
-        assert_eq!(is_answered, is_allowed, "{worker} lists job {job_id}: {:?}", office.refused);
+        harness.open(call, sample::caller(worker, Role::Worker), list);
+        let is_answered = harness.answers.iter().any(|(to, _)| *to == CallId(call));
+        assert_eq!(is_answered, is_allowed, "{worker} lists job {job_id}: {:?}", harness.refused);
     }
 }

@@ -27,11 +27,11 @@ fn in_queue(queue: &str, spec: JobSpec) -> JobSpec {
 
 fn create_queue(cloud: &mut Cloud, name: &str, settings: QueueSettings) {
     let request = CreateQueueRequest { name: name.to_owned(), settings: Some(settings), ..Default::default() };
-    cloud.office.ask(1, Request::CreateQueue(request));
+    cloud.harness.ask(1, Request::CreateQueue(request));
 }
 
 fn succeeded(job: u64) -> impl Fn(&Cloud) -> bool {
-    move |cloud| cloud.office.core.state().job(job).is_some_and(|job| job.state() == JobState::Succeeded)
+    move |cloud| cloud.harness.core.state().job(job).is_some_and(|job| job.state() == JobState::Succeeded)
 }
 
 fn starts(cloud: &Cloud) -> Vec<(&str, usize)> {
@@ -39,8 +39,8 @@ fn starts(cloud: &Cloud) -> Vec<(&str, usize)> {
 }
 
 fn explanation(cloud: &mut Cloud) -> String {
-    cloud.office.ask(3, Request::ExplainJob(ExplainJobRequest { job_id: 1, index: None }));
-    match cloud.office.answers.pop() {
+    cloud.harness.ask(3, Request::ExplainJob(ExplainJobRequest { job_id: 1, index: None }));
+    match cloud.harness.answers.pop() {
         Some((_, Response::Explanation(explained))) => explained.summary,
         other => panic!("{other:?}"),
     }
@@ -92,7 +92,7 @@ fn after_the_last_zone_the_pool_rests_whoever_leads_and_still_starts_smaller_job
     assert_eq!((starts(&cloud), cloud.living().count()), (vec![("a", 4), ("b", 4)], 0));
     let said = explanation(&mut cloud);
     assert!(said.contains("couldn't start 4 machines together in zone b") && said.contains("Insufficient"), "{said}");
-    cloud.office.change_leader();
+    cloud.harness.change_leader();
     cloud.pass(15_000);
     assert_eq!(cloud.starts.len(), 2);
     cloud.until(|cloud| cloud.starts.len() == 4);
@@ -202,7 +202,7 @@ fn a_pool_grows_for_small_jobs_while_a_large_one_waits_for_a_long_task_or_a_cord
         cloud.until(|cloud| cloud.zones_of(1).len() == 1);
         if is_cordoned {
             cloud
-                .office
+                .harness
                 .ask(2, Request::CordonWorker(CordonWorkerRequest { name: "i-0".to_owned(), ..Default::default() }));
         }
         cloud.run_ms = 10_000;
@@ -243,7 +243,7 @@ fn occupied(max: u32, urgent: QueueSettings) -> Cloud {
 }
 
 fn evictions(cloud: &Cloud) -> u64 {
-    cloud.office.core.state().job(1).map_or(0, |job| job.evictions)
+    cloud.harness.core.state().job(1).map_or(0, |job| job.evictions)
 }
 
 #[test]
@@ -258,7 +258,7 @@ fn a_task_that_could_evict_gets_a_machine_whatever_the_backlog() {
 fn an_eviction_starts_one_machine_for_its_victim_and_none_for_its_claimant() {
     let at_once = QueueSettings { preempt_after: Some(prost_types::Duration::default()), ..Default::default() };
     let mut cloud = occupied(4, at_once);
-    set(&mut cloud.office, "cpu", PoolSettings { backlog: Some(Default::default()), ..PoolSettings::default() });
+    set(&mut cloud.harness, "cpu", PoolSettings { backlog: Some(Default::default()), ..PoolSettings::default() });
     cloud.submit(in_queue("urgent", sample::job()));
     assert!(cloud.until(|cloud| cloud.zones_of(2).len() == 1) < 5_000);
     cloud.until(|cloud| cloud.zones_of(1).len() == 1);

@@ -8,7 +8,7 @@ use proto::{
 };
 
 use crate::{
-    office::{Office, settings},
+    office::{Harness, settings},
     sample,
 };
 
@@ -20,7 +20,7 @@ const DAY: u64 = 24 * HOUR;
 const WRONG_MS: i64 = 300 * DAY as i64;
 
 struct Grid {
-    office: Office,
+    harness: Harness,
     /// The right time's lead over the leader's uptime.
     lead_ms: i64,
     /// The errors of the three clocks; the leader's is first.
@@ -35,39 +35,39 @@ impl Grid {
     /// A process that becomes the leader at `time_ms`, after it has replayed a log and followed for `follows_ms`.
     fn start(log: &[bytes::Bytes], time_ms: i64, follows_ms: u64) -> Self {
         let proposer = log.len() as u64 + 1;
-        let mut office = Office::new(Settings { member: 1, members: vec![1, 2, 3], proposer, ..settings() });
-        let lead_ms = time_ms - (office.now_ms + follows_ms) as i64;
-        office.wall_lead_ms = Some(lead_ms);
-        log.iter().for_each(|entry| office.commit(entry.clone()));
-        let mut grid = Self { office, lead_ms, errors_ms: [0; 3] };
+        let mut harness = Harness::new(Settings { member: 1, members: vec![1, 2, 3], proposer, ..settings() });
+        let lead_ms = time_ms - (harness.now_ms + follows_ms) as i64;
+        harness.wall_lead_ms = Some(lead_ms);
+        log.iter().for_each(|entry| harness.commit(entry.clone()));
+        let mut grid = Self { harness, lead_ms, errors_ms: [0; 3] };
         grid.advance(0);
         grid.advance(follows_ms);
-        grid.office.elect();
-        grid.office.take_office();
+        grid.harness.elect();
+        grid.harness.start_leading();
         grid
     }
 
     /// Kills the leader. Its proposals that were not committed are lost, and a follower takes over 4 seconds later.
     fn fail_over(&mut self) {
-        *self = Self::start(&self.office.log, self.lead_ms + self.office.now_ms as i64 + 4_000, HOUR);
+        *self = Self::start(&self.harness.log, self.lead_ms + self.harness.now_ms as i64 + 4_000, HOUR);
     }
 
     /// Stops the whole grid for a while.
     fn restart(&mut self, down_ms: u64) {
-        *self = Self::start(&self.office.log, self.lead_ms + (self.office.now_ms + down_ms) as i64, 0);
+        *self = Self::start(&self.harness.log, self.lead_ms + (self.harness.now_ms + down_ms) as i64, 0);
     }
 
     /// Lets time pass in one step, after which the others report their clocks.
     fn advance(&mut self, span_ms: u64) {
-        self.office.now_ms += span_ms;
-        self.office.wall_lead_ms = Some(self.lead_ms + self.errors_ms[0]);
+        self.harness.now_ms += span_ms;
+        self.harness.wall_lead_ms = Some(self.lead_ms + self.errors_ms[0]);
         for from in [2, 3] {
-            let wall_ms = self.lead_ms + self.office.now_ms as i64 + self.errors_ms[from as usize - 1];
+            let wall_ms = self.lead_ms + self.harness.now_ms as i64 + self.errors_ms[from as usize - 1];
             let (cluster_id, newest_rules) = ("c".to_owned(), scheduler::NEWEST_RULES);
             let report = MemberReport { cluster_id, from, wall_ms, newest_rules, ..MemberReport::default() };
-            self.office.core.step(Input::Reported(Box::new(report)), self.office.now_ms, self.office.wall_ms());
+            self.harness.core.step(Input::Reported(Box::new(report)), self.harness.now_ms, self.harness.wall_ms());
         }
-        self.office.step(Input::Tick);
+        self.harness.step(Input::Tick);
     }
 
     fn pass_seconds(&mut self, seconds: u64) {
@@ -81,11 +81,11 @@ impl Grid {
     }
 
     fn call(&mut self, caller: &Caller, request: Request) -> Result<Response, Refusal> {
-        let call = 100 + self.office.finished.len() as u64;
-        self.office.open(call, caller.clone(), request);
-        match self.office.refused.pop_if(|(refused, _)| *refused == CallId(call)) {
+        let call = 100 + self.harness.finished.len() as u64;
+        self.harness.open(call, caller.clone(), request);
+        match self.harness.refused.pop_if(|(refused, _)| *refused == CallId(call)) {
             Some((_, refusal)) => Err(refusal),
-            None => Ok(self.office.answers.pop().unwrap().1),
+            None => Ok(self.harness.answers.pop().unwrap().1),
         }
     }
 
@@ -96,12 +96,12 @@ impl Grid {
 
     /// Ann's runs, oldest first: the slot in minutes since midnight of the first day, and why it has no job.
     fn runs(&self) -> Vec<(i64, SlotReason)> {
-        let runs = self.office.core.state().schedule("ann", "nightly").unwrap().runs;
+        let runs = self.harness.core.state().schedule("ann", "nightly").unwrap().runs;
         runs.iter().rev().map(|run| ((run.slot.unwrap().seconds - START_MS / 60_000 * 60) / 60, run.reason())).collect()
     }
 
     fn jobs(&self) -> u64 {
-        self.office.core.state().given().jobs
+        self.harness.core.state().given().jobs
     }
 }
 
@@ -139,9 +139,9 @@ fn a_slot_has_one_run_whether_the_leader_dies_before_or_after_its_commit() {
     grid.set(&admin(), every("* * * * *"));
     grid.pass_seconds(15);
     for slot in 1..=20 {
-        grid.office.by_hand = slot % 2 == 0;
+        grid.harness.by_hand = slot % 2 == 0;
         grid.pass_seconds(16);
-        assert_eq!(grid.jobs(), if grid.office.by_hand { slot - 1 } else { slot });
+        assert_eq!(grid.jobs(), if grid.harness.by_hand { slot - 1 } else { slot });
         grid.fail_over();
         grid.pass_seconds(40);
         assert_eq!(grid.jobs(), slot);
@@ -171,7 +171,7 @@ fn nothing_fires_while_no_two_clocks_agree() {
     grid.set(&admin(), every("1 * * * *"));
     grid.errors_ms = [0, 3_000, 6_000];
     grid.pass_seconds(60);
-    assert_eq!((grid.jobs(), grid.office.core.figures().schedules.clock_untrusted), (0, 1));
+    assert_eq!((grid.jobs(), grid.harness.core.figures().schedules.clock_untrusted), (0, 1));
     grid.errors_ms = [0; 3];
     grid.pass_seconds(2);
     assert_eq!(grid.runs(), [(1, RAN)]);
@@ -186,10 +186,10 @@ fn a_last_slot_far_ahead_raises_an_alarm_until_the_schedule_is_resumed() {
     grid.errors_ms = [0; 3];
     let fired = grid.jobs();
     grid.pass_seconds(200);
-    assert_eq!((grid.jobs(), grid.office.core.figures().schedules.stalled), (fired, 1));
+    assert_eq!((grid.jobs(), grid.harness.core.figures().schedules.stalled), (fired, 1));
     grid.call(&admin(), resume()).unwrap();
     grid.pass_seconds(61);
-    assert_eq!((grid.jobs(), grid.office.core.figures().schedules.stalled), (fired + 1, 0));
+    assert_eq!((grid.jobs(), grid.harness.core.figures().schedules.stalled), (fired + 1, 0));
 }
 
 #[test]
@@ -222,7 +222,7 @@ fn three_days_down_give_one_run_or_none_if_that_is_too_late() {
         assert_eq!(grid.runs(), [], "the time may be wrong");
         grid.pass_seconds(5);
         assert_eq!(grid.runs(), expected);
-        assert_eq!(grid.office.core.figures().schedules.skipped_slots, 1);
+        assert_eq!(grid.harness.core.figures().schedules.skipped_slots, 1);
     }
 }
 
@@ -230,10 +230,10 @@ fn three_days_down_give_one_run_or_none_if_that_is_too_late() {
 fn nothing_fires_while_another_cluster_may_have_replaced_this_one() {
     let mut grid = Grid::new();
     grid.set(&admin(), every("1 * * * *"));
-    grid.office.core.allow_writes_until(0);
+    grid.harness.core.allow_writes_until(0);
     grid.pass_seconds(60);
     assert_eq!(grid.jobs(), 0);
-    grid.office.core.allow_writes_until(u64::MAX);
+    grid.harness.core.allow_writes_until(u64::MAX);
     grid.pass_seconds(2);
     assert_eq!(grid.runs(), [(1, RAN)]);
 }
@@ -253,7 +253,7 @@ fn each_firing_is_checked_against_the_owners_present_rights_and_audited() {
     grid.pass_seconds(120);
     assert_eq!(grid.runs(), [(1, RAN), (2, SlotReason::Refused), (3, RAN)]);
     let records =
-        grid.office.others.iter().filter_map(|one| if let Effect::Audit(all) = one { Some(all) } else { None });
+        grid.harness.others.iter().filter_map(|one| if let Effect::Audit(all) = one { Some(all) } else { None });
     let firings = records.flatten().filter(|record| record.action == "FireSchedule");
     let firings: Vec<_> = firings.map(|one| format!("{}: {} {}", one.owner, one.target, one.refused)).collect();
     let expected =
@@ -358,7 +358,7 @@ fn an_impossible_schedule_is_refused_and_leaves_nothing_behind() {
         assert_eq!(grid.call(&admin(), Request::SetSchedule(request)).unwrap_err().field, field);
     }
     assert_eq!(grid.set(&admin(), SetScheduleRequest { dry_run: true, ..every("@daily") }).next_times.len(), 5);
-    assert_eq!(grid.office.core.state().schedules().len(), 0);
+    assert_eq!(grid.harness.core.state().schedules().len(), 0);
 }
 
 #[test]
@@ -378,12 +378,12 @@ fn a_thousand_schedules_all_fire_and_are_an_owners_limit() {
         request.page_token = page.next_page_token;
     }
     assert_eq!(pages, [400, 400, 200]);
-    let entries = grid.office.index;
+    let entries = grid.harness.index;
     grid.pass_seconds(29);
-    assert!(grid.office.index - entries < 5, "idle schedules write nothing to the log");
+    assert!(grid.harness.index - entries < 5, "idle schedules write nothing to the log");
     (0..40).for_each(|_| grid.advance(50));
     assert_eq!(grid.jobs(), 1_000);
-    grid.office.core.state().check().unwrap();
+    grid.harness.core.state().check().unwrap();
 }
 
 #[test]
@@ -396,7 +396,7 @@ fn a_delayed_job_starts_at_its_time_despite_a_wrong_clock_and_a_failover() {
         assert_eq!(grid.call(&admin(), at(seconds)).unwrap_err().field, "not_before");
     }
     grid.call(&admin(), at(START_MS / 1_000 + 30)).unwrap();
-    let state = |grid: &Grid| grid.office.core.state().job(1).unwrap().state();
+    let state = |grid: &Grid| grid.harness.core.state().job(1).unwrap().state();
     grid.errors_ms[0] = WRONG_MS;
     grid.pass_seconds(10);
     grid.fail_over();
@@ -419,7 +419,7 @@ fn a_slot_waits_out_a_drained_queue_until_the_next_one_is_due() {
     grid.call(&admin(), drain(true)).unwrap();
     grid.pass_seconds(100);
     assert_eq!(grid.runs(), [(1, RAN), (2, SlotReason::Refused)]);
-    assert_eq!(grid.office.core.state().job(1).unwrap().state(), JobState::Queued);
+    assert_eq!(grid.harness.core.state().job(1).unwrap().state(), JobState::Queued);
     grid.fail_over();
     grid.pass_seconds(3);
     let get = Request::GetSchedule(v1::GetScheduleRequest { name: "nightly".to_owned(), owner: String::new() });
@@ -440,9 +440,9 @@ fn a_backfill_outwaits_a_refusal_that_is_too_long_for_a_regular_slot() {
     let backfill =
         v1::BackfillScheduleRequest { name: "nightly".to_owned(), start_time, end_time, ..Default::default() };
     grid.call(&admin(), Request::BackfillSchedule(backfill)).unwrap();
-    let entries = grid.office.index;
+    let entries = grid.harness.index;
     grid.pass_seconds(35);
-    assert!(grid.office.index - entries < 5, "waiting writes nothing to the log");
+    assert!(grid.harness.index - entries < 5, "waiting writes nothing to the log");
     grid.leap(2 * HOUR);
     grid.call(&admin(), drain(false)).unwrap();
     grid.pass_seconds(3);

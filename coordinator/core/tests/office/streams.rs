@@ -6,18 +6,18 @@ use proto::internal::{StreamConnect, call_request::Request, call_response::Respo
 use proto::v1::{JobSpec, QuotaSettings, Role, SetQuotaRequest, StreamJobsRequest};
 
 use crate::{
-    office::{Office, TERM, settings},
+    office::{Harness, TERM, settings},
     sample,
 };
 
 /// A coordinator that leads alone, elected over this log: what it proposes is committed when the test says so.
-fn elect(proposer: u64, log: Vec<Bytes>) -> Office {
-    let mut office = Office { by_hand: true, ..Office::new(Settings { proposer, ..settings() }) };
-    log.into_iter().for_each(|data| office.commit(data));
-    office.leading()
+fn elect(proposer: u64, log: Vec<Bytes>) -> Harness {
+    let mut harness = Harness { by_hand: true, ..Harness::new(Settings { proposer, ..settings() }) };
+    log.into_iter().for_each(|data| harness.commit(data));
+    harness.leading()
 }
 
-impl Office {
+impl Harness {
     fn commit_all(&mut self) {
         while !self.proposed.is_empty() {
             let data = self.proposed.remove(0);

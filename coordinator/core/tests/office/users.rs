@@ -8,16 +8,16 @@ use proto::v1::{
 };
 
 use crate::{
-    office::Office,
+    office::Harness,
     sample::{self, FIRST},
 };
 
 /// The reason why a call is refused; empty if it is accepted.
-fn refusal(office: &mut Office, caller: &Caller, request: Request) -> String {
-    let call = 100 + office.finished.len() as u64;
-    office.open(call, caller.clone(), request);
-    assert!(office.finished.contains(&CallId(call)));
-    let refused = office.refused.iter().find(|(refused, _)| *refused == CallId(call));
+fn refusal(harness: &mut Harness, caller: &Caller, request: Request) -> String {
+    let call = 100 + harness.finished.len() as u64;
+    harness.open(call, caller.clone(), request);
+    assert!(harness.finished.contains(&CallId(call)));
+    let refused = harness.refused.iter().find(|(refused, _)| *refused == CallId(call));
     refused.map(|(_, why)| why.reason.clone()).unwrap_or_default()
 }
 
@@ -30,10 +30,10 @@ fn binding(subject: &str, role: UserRole, queue: &str) -> RoleBinding {
 }
 
 /// Creates a named token, and returns its id and its holder.
-fn token(office: &mut Office, byte: u8, name: &str, role: UserRole) -> (String, Caller) {
+fn token(harness: &mut Harness, byte: u8, name: &str, role: UserRole) -> (String, Caller) {
     let (secret_hash, id) = (vec![byte; 32].into(), scheduler::token_id(&[byte; 32]));
     let create = CreateTokenRequest { secret_hash, name: name.to_owned(), role: role.into(), ..Default::default() };
-    assert_eq!(refusal(office, &client("root", None), Request::CreateToken(create)), "");
+    assert_eq!(refusal(harness, &client("root", None), Request::CreateToken(create)), "");
     let grant = Grant { source: format!("token:{id}"), roles: vec![binding("", role, "")], ..Grant::default() };
     (id, client(&format!("token:{name}"), Some(grant)))
 }
@@ -53,7 +53,7 @@ fn set_admin(subject: &str, revoked: bool) -> Request {
 
 #[test]
 fn only_operators_of_the_whole_grid_move_shares_between_queues() {
-    let mut office = Office::leader();
+    let mut harness = Harness::leader();
     let operator = |queue: &str| {
         client("olga", Some(Grant { roles: vec![binding("", UserRole::Operator, queue)], ..Grant::default() }))
     };
@@ -75,64 +75,64 @@ fn only_operators_of_the_whole_grid_move_shares_between_queues() {
         (QueueSettings { paused: Some(true), max_queued: Some(9), ..none }, ""),
     ] {
         let set = SetQueueRequest { name: "default".to_owned(), settings: Some(settings), ..Default::default() };
-        assert_eq!(refusal(&mut office, &operator("default"), Request::SetQueue(set.clone())), expected, "{set:?}");
-        assert_eq!(refusal(&mut office, &operator(""), Request::SetQueue(set)), "");
+        assert_eq!(refusal(&mut harness, &operator("default"), Request::SetQueue(set.clone())), expected, "{set:?}");
+        assert_eq!(refusal(&mut harness, &operator(""), Request::SetQueue(set)), "");
     }
 }
 
 #[test]
 fn the_last_admin_needs_force_to_revoke_herself_by_any_route() {
-    let mut office = Office::leader();
+    let mut harness = Harness::leader();
     let root = Caller { serials: vec!["a3f".to_owned()], ..client("root", None) };
     for subject in ["root", "serial:0A:3F"] {
-        assert_eq!(refusal(&mut office, &root, revoke(subject, false)), "LAST_ADMIN", "{subject}");
+        assert_eq!(refusal(&mut harness, &root, revoke(subject, false)), "LAST_ADMIN", "{subject}");
     }
-    let (id, ada) = token(&mut office, 1, "ada", UserRole::Admin);
+    let (id, ada) = token(&mut harness, 1, "ada", UserRole::Admin);
     for request in [revoke_token(&id), revoke("token:ada", false), revoke(&format!("token:{id}"), false)] {
-        assert_eq!(refusal(&mut office, &ada, request), "LAST_ADMIN");
+        assert_eq!(refusal(&mut harness, &ada, request), "LAST_ADMIN");
     }
     // Her second token outlasts the first, but not her identity.
-    let (_, again) = token(&mut office, 2, "ada", UserRole::Admin);
-    assert_eq!(refusal(&mut office, &ada, revoke("token:ada", false)), "LAST_ADMIN");
-    assert_eq!(refusal(&mut office, &ada, revoke_token(&id)), "");
-    assert_eq!(refusal(&mut office, &again, revoke("token:ada", true)), "");
+    let (_, again) = token(&mut harness, 2, "ada", UserRole::Admin);
+    assert_eq!(refusal(&mut harness, &ada, revoke("token:ada", false)), "LAST_ADMIN");
+    assert_eq!(refusal(&mut harness, &ada, revoke_token(&id)), "");
+    assert_eq!(refusal(&mut harness, &again, revoke("token:ada", true)), "");
 }
 
 #[test]
 fn the_last_admin_role_is_kept_until_there_is_another() {
-    let mut office = Office::leader();
+    let mut harness = Harness::leader();
     let sam = client("oidc:corp/sam", Some(Grant { groups: vec!["ops".to_owned()], ..Grant::default() }));
-    assert_eq!(refusal(&mut office, &client("root", None), set_admin("group:ops", false)), "");
-    assert_eq!(refusal(&mut office, &sam, set_admin("group:ops", true)), "LAST_ADMIN");
-    assert_eq!(refusal(&mut office, &sam, revoke(&sam.name, false)), "LAST_ADMIN");
-    assert_eq!(refusal(&mut office, &sam, set_admin("token:bob", false)), "");
-    assert_eq!(refusal(&mut office, &sam, set_admin("group:ops", true)), "LAST_ADMIN", "bob has no token");
-    token(&mut office, 1, "bob", UserRole::Viewer);
-    assert_eq!(refusal(&mut office, &sam, set_admin("group:ops", true)), "");
+    assert_eq!(refusal(&mut harness, &client("root", None), set_admin("group:ops", false)), "");
+    assert_eq!(refusal(&mut harness, &sam, set_admin("group:ops", true)), "LAST_ADMIN");
+    assert_eq!(refusal(&mut harness, &sam, revoke(&sam.name, false)), "LAST_ADMIN");
+    assert_eq!(refusal(&mut harness, &sam, set_admin("token:bob", false)), "");
+    assert_eq!(refusal(&mut harness, &sam, set_admin("group:ops", true)), "LAST_ADMIN", "bob has no token");
+    token(&mut harness, 1, "bob", UserRole::Viewer);
+    assert_eq!(refusal(&mut harness, &sam, set_admin("group:ops", true)), "");
 }
 
 #[test]
 fn a_file_without_its_hashes_is_refused() {
-    let mut office = Office::leader();
+    let mut harness = Harness::leader();
     let blob = Some(Blob { chunk_hashes: Vec::new(), size: 5 });
     let files = vec![LocalFile { path: "x".to_owned(), blob, ..LocalFile::default() }];
-    office.ask(1, sample::submit("copy", JobSpec { files, ..sample::job() }));
-    assert_eq!(office.refused[0].1.field, "files");
+    harness.ask(1, sample::submit("copy", JobSpec { files, ..sample::job() }));
+    assert_eq!(harness.refused[0].1.field, "files");
 }
 
 #[test]
 fn the_metrics_count_failed_attempts_and_the_oldest_wait() {
-    let mut office = Office::leader().with_worker(1);
-    office.submit(2, sample::job());
-    office.submit(3, sample::job());
+    let mut harness = Harness::leader().with_worker(1);
+    harness.submit(2, sample::job());
+    harness.submit(3, sample::job());
     // The jobs were submitted at wall-clock time 0.
-    office.now_ms += 3_000;
-    office.core.step(Input::Tick, office.now_ms, 3_000);
-    assert_eq!(office.core.figures().oldest_wait_ms, 3_000);
-    office.report_end(1, 1, FIRST, Ended { cause: Cause::OutOfMemory.into(), ..Ended::default() });
-    office.pass(1_000);
-    office.pass(1_000);
-    let figures = office.core.figures();
+    harness.now_ms += 3_000;
+    harness.core.step(Input::Tick, harness.now_ms, 3_000);
+    assert_eq!(harness.core.figures().oldest_wait_ms, 3_000);
+    harness.report_end(1, 1, FIRST, Ended { cause: Cause::OutOfMemory.into(), ..Ended::default() });
+    harness.pass(1_000);
+    harness.pass(1_000);
+    let figures = harness.core.figures();
     let failed: Vec<_> = figures.failed_attempts.by_cause().filter(|(_, count)| *count > 0).collect();
     assert_eq!((failed, figures.oldest_wait_ms), (vec![(Cause::OutOfMemory, 1)], 0));
 }

@@ -7,15 +7,15 @@ use proto::v1::{
 };
 
 use crate::{
-    office::Office,
+    office::Harness,
     sample::{self, FIRST},
 };
 
 const WATCH: u64 = 50;
 
-fn submit(office: &mut Office, call: u64, labels: &[(&str, &str)]) {
+fn submit(harness: &mut Harness, call: u64, labels: &[(&str, &str)]) {
     let labels = labels.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-    office.submit(call, JobSpec { labels, ..sample::job() });
+    harness.submit(call, JobSpec { labels, ..sample::job() });
 }
 
 fn watch(patience_ms: i32) -> WatchJobsRequest {
@@ -31,17 +31,17 @@ fn jobs(told: &[WatchJobsResponse]) -> Vec<Vec<u64>> {
 
 #[test]
 fn a_watch_by_labels_tells_of_jobs_that_come_later_and_of_no_others() {
-    let mut office = Office::leader().with_worker(1);
-    submit(&mut office, 2, &[("of", "me"), ("run", "7")]);
-    office.ask(WATCH, Request::WatchJobs(watch(0)));
-    submit(&mut office, 3, &[("of", "me"), ("run", "8")]);
-    submit(&mut office, 4, &[("run", "7"), ("of", "me"), ("more", "")]);
-    submit(&mut office, 5, &[("of", "me")]);
-    let told = office.told(WATCH);
+    let mut harness = Harness::leader().with_worker(1);
+    submit(&mut harness, 2, &[("of", "me"), ("run", "7")]);
+    harness.ask(WATCH, Request::WatchJobs(watch(0)));
+    submit(&mut harness, 3, &[("of", "me"), ("run", "8")]);
+    submit(&mut harness, 4, &[("run", "7"), ("of", "me"), ("more", "")]);
+    submit(&mut harness, 5, &[("of", "me")]);
+    let told = harness.told(WATCH);
     assert!(told[0].reset && told[0].jobs.is_empty(), "what is there already is listed");
     assert_eq!(jobs(&told[1..]), [[3]]);
-    office.report_end(1, 1, FIRST, sample::success());
-    let told = office.told(WATCH);
+    harness.report_end(1, 1, FIRST, sample::success());
+    let told = harness.told(WATCH);
     let [.., last] = &told[..] else { panic!("{told:?}") };
     assert_eq!(
         (last.tasks[0].job_id, last.tasks[0].state()),
@@ -50,64 +50,64 @@ fn a_watch_by_labels_tells_of_jobs_that_come_later_and_of_no_others() {
     );
 
     // A resumed watch gets the changes that it missed, and later ones.
-    office.step(Input::Hangup { call: CallId(WATCH) });
-    submit(&mut office, 6, &[("of", "me"), ("run", "7")]);
-    submit(&mut office, 7, &[]);
+    harness.step(Input::Hangup { call: CallId(WATCH) });
+    submit(&mut harness, 6, &[("of", "me"), ("run", "7")]);
+    submit(&mut harness, 7, &[]);
     let resume_token = last.resume_token.clone();
-    office.answers.clear();
-    office.ask(WATCH + 1, Request::WatchJobs(WatchJobsRequest { resume_token, ..watch(0) }));
-    let told = office.told(WATCH + 1);
+    harness.answers.clear();
+    harness.ask(WATCH + 1, Request::WatchJobs(WatchJobsRequest { resume_token, ..watch(0) }));
+    let told = harness.told(WATCH + 1);
     assert!(!told[0].reset);
     assert!(jobs(&told).concat().contains(&5) && !jobs(&told).concat().contains(&6), "{told:?}");
-    submit(&mut office, 8, &[("of", "me"), ("run", "7")]);
-    assert_eq!(jobs(&office.told(WATCH + 1)).concat().last(), Some(&7));
+    submit(&mut harness, 8, &[("of", "me"), ("run", "7")]);
+    assert_eq!(jobs(&harness.told(WATCH + 1)).concat().last(), Some(&7));
 }
 
 #[test]
 fn news_wait_for_company_and_ends_do_not() {
-    let mut office = Office::leader().with_worker(1);
-    office.ask(WATCH, Request::WatchJobs(watch(20)));
-    submit(&mut office, 2, &[("of", "me"), ("run", "7")]);
-    assert_eq!(office.told(WATCH).len(), 1, "the reset alone");
-    office.pass(19);
-    assert_eq!(office.told(WATCH).len(), 1);
-    office.report_end(1, 1, FIRST, sample::success());
-    let told = office.told(WATCH);
+    let mut harness = Harness::leader().with_worker(1);
+    harness.ask(WATCH, Request::WatchJobs(watch(20)));
+    submit(&mut harness, 2, &[("of", "me"), ("run", "7")]);
+    assert_eq!(harness.told(WATCH).len(), 1, "the reset alone");
+    harness.pass(19);
+    assert_eq!(harness.told(WATCH).len(), 1);
+    harness.report_end(1, 1, FIRST, sample::success());
+    let told = harness.told(WATCH);
     assert_eq!((told.len(), told[1].tasks[0].state()), (2, TaskState::Succeeded), "its start was never told alone");
     // Changes other than ends are sent once the delay is over.
-    submit(&mut office, 3, &[("of", "me"), ("run", "7")]);
+    submit(&mut harness, 3, &[("of", "me"), ("run", "7")]);
     let job_id = 2;
-    office.ask(4, Request::HoldJob(HoldJobRequest { job_id, request_id: String::new() }));
-    office.ask(5, Request::ReleaseJob(ReleaseJobRequest { job_id, request_id: String::new() }));
-    assert_eq!(office.told(WATCH).len(), 2);
-    office.pass(20);
-    assert_eq!(jobs(&office.told(WATCH))[2..], [[2]]);
+    harness.ask(4, Request::HoldJob(HoldJobRequest { job_id, request_id: String::new() }));
+    harness.ask(5, Request::ReleaseJob(ReleaseJobRequest { job_id, request_id: String::new() }));
+    assert_eq!(harness.told(WATCH).len(), 2);
+    harness.pass(20);
+    assert_eq!(jobs(&harness.told(WATCH))[2..], [[2]]);
 }
 
 #[test]
 fn a_watch_ends_when_its_job_is_removed_before_the_end_was_told() {
-    let (mut office, job_id) = (Office::leader().with_worker(1), 1);
-    submit(&mut office, 2, &[]);
-    office.ask(WATCH, Request::WatchJobs(WatchJobsRequest { job_ids: vec![job_id], ..WatchJobsRequest::default() }));
+    let (mut harness, job_id) = (Harness::leader().with_worker(1), 1);
+    submit(&mut harness, 2, &[]);
+    harness.ask(WATCH, Request::WatchJobs(WatchJobsRequest { job_ids: vec![job_id], ..WatchJobsRequest::default() }));
     // The reader takes nothing, so these changes use up its room.
     for call in (100..140).step_by(2) {
-        office.ask(call, Request::HoldJob(HoldJobRequest { job_id, request_id: String::new() }));
-        office.ask(call + 1, Request::ReleaseJob(ReleaseJobRequest { job_id, request_id: String::new() }));
+        harness.ask(call, Request::HoldJob(HoldJobRequest { job_id, request_id: String::new() }));
+        harness.ask(call + 1, Request::ReleaseJob(ReleaseJobRequest { job_id, request_id: String::new() }));
     }
-    office.report_end(1, 1, FIRST, sample::success());
+    harness.report_end(1, 1, FIRST, sample::success());
     for call in [3, 4] {
-        office.ask(call, Request::RemoveJob(RemoveJobRequest { job_id, request_id: "once".to_owned() }));
+        harness.ask(call, Request::RemoveJob(RemoveJobRequest { job_id, request_id: "once".to_owned() }));
     }
-    assert_eq!(office.refused, []);
-    office.step(Input::Taken { call: CallId(WATCH), count: 16 });
-    let refused: Vec<_> = office.refused.iter().map(|(call, why)| (call.0, why.message.as_str())).collect();
+    assert_eq!(harness.refused, []);
+    harness.step(Input::Taken { call: CallId(WATCH), count: 16 });
+    let refused: Vec<_> = harness.refused.iter().map(|(call, why)| (call.0, why.message.as_str())).collect();
     assert_eq!(refused, [(WATCH, "job 1 doesn't exist")]);
 }
 
 #[test]
 fn wrong_watches_are_refused() {
-    let mut office = Office::leader().with_worker(1);
-    submit(&mut office, 2, &[]);
+    let mut harness = Harness::leader().with_worker(1);
+    submit(&mut harness, 2, &[]);
     let both = WatchJobsRequest { job_ids: vec![1], ..watch(0) };
     let nothing = WatchJobsRequest::default();
     let long = WatchJobsRequest { patience: Some(prost_types::Duration { seconds: 11, nanos: 0 }), ..watch(0) };
@@ -116,7 +116,7 @@ fn wrong_watches_are_refused() {
     for (call, (request, field)) in
         (WATCH..).zip([(both, "labels"), (nothing, "job_ids"), (long, "patience"), (many, "labels")])
     {
-        office.ask(call, Request::WatchJobs(request));
-        assert_eq!(office.refused.pop().unwrap().1.field, field);
+        harness.ask(call, Request::WatchJobs(request));
+        assert_eq!(harness.refused.pop().unwrap().1.field, field);
     }
 }

@@ -5,7 +5,7 @@ use super::{Job, MOST_JOBS, Malformed, milliseconds, moment_ms};
 /// The columns of a trace; the last is optional.
 pub const COLUMNS: [&str; 6] = ["submit_seconds", "tasks", "cpus", "memory_mib", "seconds", "queue"];
 /// Thousandths of a cpu that a task may ask for.
-const MOST_CPU_MILLI: f64 = 1e9;
+const MAX_CPU_MILLI: f64 = 1e9;
 /// The maximum length of a queue's name.
 const QUEUE_NAME: usize = 128;
 
@@ -43,7 +43,7 @@ impl Job {
             is_whole.then_some(number as u64).ok_or_else(wrong)
         };
         let cpu_milli = number(2)? * 1e3;
-        if !(1.0..=MOST_CPU_MILLI).contains(&cpu_milli) {
+        if !(1.0..=MAX_CPU_MILLI).contains(&cpu_milli) {
             return Err(Malformed::line(line, "cpus: a task needs 0.001 to 1000000".to_owned()));
         }
         let queue = fields[5];

@@ -7,7 +7,7 @@ use proto::v1::{AttemptKey, Cause};
 
 use super::{BEGIN_MS, Event, World};
 use crate::{
-    leader::Told,
+    leader::LeaderOutput,
     machine::{Machine, key},
 };
 
@@ -24,39 +24,39 @@ impl World<'_> {
                 return;
             }
             // A task may be granted by the entry that accepts its job.
-            let (accepted, others): (Vec<Told>, Vec<Told>) =
-                told.into_iter().partition(|told| matches!(told, Told::Accepted(..)));
+            let (accepted, others): (Vec<LeaderOutput>, Vec<LeaderOutput>) =
+                told.into_iter().partition(|told| matches!(told, LeaderOutput::Accepted(..)));
             accepted.into_iter().chain(others).for_each(|told| self.hear(told));
         }
     }
 
-    fn hear(&mut self, told: Told) {
+    fn hear(&mut self, told: LeaderOutput) {
         match told {
-            Told::Instructed(call, grants, kills) => self.instructed(call, &grants, &kills),
-            Told::Opened(call, session) => {
+            LeaderOutput::Instructed(call, grants, kills) => self.instructed(call, &grants, &kills),
+            LeaderOutput::Opened(call, session) => {
                 let Some(machine) = self.machine_of(call) else { return };
                 machine.opened(session);
                 machine.notice().into_iter().for_each(|notice| self.leader.step(notice));
                 self.reporting.extend(self.streams.get(&call));
             }
-            Told::Over(call) => {
+            LeaderOutput::Over(call) => {
                 if let Some(machine) = self.machine_of(call) {
-                    machine.begin_anew();
+                    machine.schedule_reset();
                 }
             }
-            Told::Accepted(call, job) => {
+            LeaderOutput::Accepted(call, job) => {
                 if let Some(Some(place)) = self.asked.get(&call) {
                     self.jobs.insert(job, *place);
                 }
             }
-            Told::Finished(call, refused) => {
+            LeaderOutput::Finished(call, refused) => {
                 if let Some(number) = self.streams.remove(&call) {
                     self.disconnected(number, call);
                 } else if self.asked.remove(&call).is_some() {
                     self.refused = self.refused.take().or(refused);
                 }
             }
-            Told::Fleet(orders) => orders.into_iter().for_each(|order| self.ordered(order)),
+            LeaderOutput::Fleet(orders) => orders.into_iter().for_each(|order| self.ordered(order)),
         }
     }
 

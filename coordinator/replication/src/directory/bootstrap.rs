@@ -16,17 +16,17 @@ use proto::{
 
 use super::{BOOTSTRAP, DataDirectory, IDENTITY, LOG, SNAPSHOTS, canonical, write_record};
 use crate::{
-    Failure, FileVolume, Log, Owner, Snapshots, Volume,
+    FileVolume, Log, Owner, ReplicaError, Snapshots, Volume,
     volume::{failed, sync_failed},
 };
 
 const UNFINISHED: &str = "founding";
-const WHOLE: &str = "founded";
+const FOUNDED_MARKER: &str = "founded";
 const FORMER: &str = "former";
 
-/// A cluster that is to begin on this disk.
+/// A new cluster to be created on this disk.
 #[derive(Debug, Clone)]
-pub struct Founding {
+pub struct NewCluster {
     /// A cluster id that was never used before.
     pub cluster_id: String,
     /// This disk, under an id that was never used before.
@@ -45,12 +45,12 @@ impl DataDirectory {
     ///
     /// # Errors
     /// A disk failure, which leaves the current cluster unchanged.
-    pub fn prepare(&self, founding: &Founding, state: impl IntoIterator<Item = Vec<u8>>) -> Result<(), Failure> {
+    pub fn prepare(&self, founding: &NewCluster, state: impl IntoIterator<Item = Vec<u8>>) -> Result<(), ReplicaError> {
         let unfinished = self.volume.path(UNFINISHED);
         for left in [&unfinished, &self.volume.path(FORMER)] {
             remove(left)?;
         }
-        let Founding { cluster_id, first, awaited, index, term } = founding;
+        let NewCluster { cluster_id, first, awaited, index, term } = founding;
         let members: Vec<Member> = std::iter::once(first).chain(awaited).cloned().collect();
         let configuration = Configuration { voters: vec![first.id], members, ..Configuration::default() };
         let mut volume = FileVolume::open(&unfinished)?;
@@ -69,17 +69,17 @@ impl DataDirectory {
     ///
     /// # Errors
     /// A disk failure.
-    pub fn found(self) -> Result<(), Failure> {
+    pub fn found(self) -> Result<(), ReplicaError> {
         let root = self.volume.path("");
-        rename(&root.join(UNFINISHED), &root.join(WHOLE))?;
+        rename(&root.join(UNFINISHED), &root.join(FOUNDED_MARKER))?;
         sync(&root)?;
         finish(&root)
     }
 }
 
 /// Moves the files of a completely prepared cluster into place, if there is one. Safe to repeat after a crash.
-pub(super) fn finish(root: &Path) -> Result<(), Failure> {
-    let (whole, former) = (root.join(WHOLE), root.join(FORMER));
+pub(super) fn finish(root: &Path) -> Result<(), ReplicaError> {
+    let (whole, former) = (root.join(FOUNDED_MARKER), root.join(FORMER));
     if !whole.is_dir() {
         return Ok(());
     }
@@ -101,16 +101,16 @@ pub(super) fn finish(root: &Path) -> Result<(), Failure> {
     remove(&whole)
 }
 
-fn rename(from: &Path, to: &Path) -> Result<(), Failure> {
+fn rename(from: &Path, to: &Path) -> Result<(), ReplicaError> {
     fs::rename(from, to).map_err(failed("rename", from.to_owned()))
 }
 
-fn sync(folder: &Path) -> Result<(), Failure> {
+fn sync(folder: &Path) -> Result<(), ReplicaError> {
     let opened = File::open(folder).map_err(failed("open", folder.to_owned()))?;
     opened.sync_all().map_err(sync_failed(folder.to_owned()))
 }
 
-fn remove(folder: &Path) -> Result<(), Failure> {
+fn remove(folder: &Path) -> Result<(), ReplicaError> {
     match fs::remove_dir_all(folder) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", folder.to_owned())(error)),
         _ => Ok(()),

@@ -7,8 +7,8 @@ use proto::{
     v1::{BootstrapRequest, Member},
 };
 
-use super::{DataDirectory, Founding};
-use crate::{Failure, LogSettings, Write};
+use super::{DataDirectory, NewCluster};
+use crate::{LogSettings, ReplicaError, Write};
 
 fn member(id: u64) -> Member {
     let port = 7000 + id;
@@ -37,12 +37,12 @@ fn an_identity_is_given_once() {
     let temporary = tempfile::tempdir().unwrap();
     let path = temporary.path().join("c2");
     let first = DataDirectory::open(&path, "c2", 2).unwrap();
-    assert!(matches!(DataDirectory::open(&path, "c2", 2), Err(Failure::InUse { .. })));
+    assert!(matches!(DataDirectory::open(&path, "c2", 2), Err(ReplicaError::InUse { .. })));
     drop(first);
     let again = DataDirectory::open(&path, "c2", 99).unwrap();
     assert_eq!(again.identity().member_id, 2, "the number drawn now doesn't count");
     drop(again);
-    assert!(matches!(DataDirectory::open(&path, "c3", 3), Err(Failure::IdentityDiffers { .. })));
+    assert!(matches!(DataDirectory::open(&path, "c3", 3), Err(ReplicaError::IdentityDiffers { .. })));
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn a_disk_begins_another_cluster_with_a_state_and_keeps_what_it_held() {
     let (temporary, directory) = bootstrapped();
     let path = temporary.path().join("c2");
     let first = Member { id: 12, ..member(2) };
-    let founding = Founding {
+    let founding = NewCluster {
         cluster_id: "anew".to_owned(),
         first: first.clone(),
         awaited: vec![Member { id: 13, ..member(3) }],
@@ -82,7 +82,7 @@ fn a_disk_begins_another_cluster_with_a_state_and_keeps_what_it_held() {
 
     // The crash came while the files were being moved.
     let directory = DataDirectory::open(&path, "c2", 99).unwrap();
-    directory.prepare(&Founding { cluster_id: "third".to_owned(), ..founding }, [b"x".to_vec()]).unwrap();
+    directory.prepare(&NewCluster { cluster_id: "third".to_owned(), ..founding }, [b"x".to_vec()]).unwrap();
     directory.found().unwrap();
     fs::create_dir(path.join("founded")).unwrap();
     fs::rename(path.join("bootstrap"), path.join("founded/bootstrap")).unwrap();
@@ -100,7 +100,7 @@ fn a_repeated_bootstrap_changes_nothing_and_another_one_is_refused() {
     directory.bootstrap(&same).unwrap();
     let mut other = request();
     other.members.pop();
-    assert!(matches!(directory.bootstrap(&other), Err(Failure::BootstrapDiffers { .. })));
+    assert!(matches!(directory.bootstrap(&other), Err(ReplicaError::BootstrapDiffers { .. })));
     assert_eq!(directory.bootstrap_record(), Some(&request()));
 }
 
@@ -121,12 +121,12 @@ fn a_bootstrap_that_cannot_be_is_refused_by_field() {
         let mut spoilt = request();
         spoil(&mut spoilt);
         match directory.bootstrap(&spoilt) {
-            Err(Failure::BootstrapInvalid { field, .. }) => assert_eq!(field, expected),
+            Err(ReplicaError::BootstrapInvalid { field, .. }) => assert_eq!(field, expected),
             other => panic!("{expected}: {other:?}"),
         }
     }
     assert!(directory.bootstrap_record().is_none());
-    assert!(matches!(directory.recover(LogSettings::default()), Err(Failure::NotBootstrapped { .. })));
+    assert!(matches!(directory.recover(LogSettings::default()), Err(ReplicaError::NotBootstrapped { .. })));
 }
 
 #[test]
@@ -134,12 +134,12 @@ fn a_wiped_disk_is_not_started_under_its_old_identity() {
     let (temporary, directory) = bootstrapped();
     let path = temporary.path().join("c2");
     fs::remove_dir_all(path.join("log")).unwrap();
-    assert!(matches!(directory.recover(LogSettings::default()), Err(Failure::Wiped { .. })));
+    assert!(matches!(directory.recover(LogSettings::default()), Err(ReplicaError::Wiped { .. })));
     fs::create_dir(path.join("log")).unwrap();
-    assert!(matches!(directory.recover(LogSettings::default()), Err(Failure::Wiped { .. })));
+    assert!(matches!(directory.recover(LogSettings::default()), Err(ReplicaError::Wiped { .. })));
     drop(directory);
     fs::remove_file(path.join("identity")).unwrap();
-    assert!(matches!(DataDirectory::open(&path, "c2", 5), Err(Failure::IdentityMissing { .. })));
+    assert!(matches!(DataDirectory::open(&path, "c2", 5), Err(ReplicaError::IdentityMissing { .. })));
 }
 
 #[test]
@@ -165,7 +165,10 @@ fn a_damaged_record_is_refused() {
             let mut damaged = whole.clone();
             damaged[position] ^= 4;
             fs::write(path.join(name), damaged).unwrap();
-            assert!(matches!(DataDirectory::open(&path, "c2", 2), Err(Failure::Corrupt { .. })), "{name} {position}");
+            assert!(
+                matches!(DataDirectory::open(&path, "c2", 2), Err(ReplicaError::Corrupt { .. })),
+                "{name} {position}"
+            );
         }
         fs::write(path.join(name), whole).unwrap();
     }
@@ -181,13 +184,13 @@ fn a_disk_that_failed_to_sync_is_never_opened_again() {
     drop(directory);
     for _ in 0..2 {
         let failure = DataDirectory::open(&path, "c2", 2).unwrap_err();
-        assert!(matches!(failure, Failure::Condemned { .. }), "{failure}");
+        assert!(matches!(failure, ReplicaError::Condemned { .. }), "{failure}");
         assert_eq!(failure.exit_code(), 70);
         let message = failure.to_string();
         assert!(message.contains("must not be used again") && message.contains("empty directory"), "{message}");
     }
     // Another name doesn't open the directory either.
-    assert!(matches!(DataDirectory::open(&path, "c4", 4), Err(Failure::Condemned { .. })));
+    assert!(matches!(DataDirectory::open(&path, "c4", 4), Err(ReplicaError::Condemned { .. })));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use super::{
     format::{self, Header, Kind, Record},
 };
 use crate::{
-    Failure, Volume,
+    ReplicaError, Volume,
     volume::{failed, read_whole, settle, sync_failed},
 };
 
@@ -17,7 +17,7 @@ pub(super) fn open<V: Volume>(
     mut volume: V,
     owner: &Owner,
     settings: LogSettings,
-) -> Result<(Log<V>, LogContents), Failure> {
+) -> Result<(Log<V>, LogContents), ReplicaError> {
     let names = settle(&mut volume)?;
     let numbers: Vec<u64> = names.iter().filter_map(|name| format::segment_number(name)).collect();
     let headers = read_headers(&mut volume, owner, &numbers)?;
@@ -29,7 +29,7 @@ pub(super) fn open<V: Volume>(
         let name = format::segment_name(header.number);
         let bytes = read_whole(&volume, &name)?;
         let corrupt =
-            |offset: usize, reason| Failure::Corrupt { path: volume.path(&name), offset: offset as u64, reason };
+            |offset: usize, reason| ReplicaError::Corrupt { path: volume.path(&name), offset: offset as u64, reason };
         if header.first_sequence != expected {
             return Err(corrupt(24, "the segment doesn't go on where the one before ended"));
         }
@@ -81,12 +81,12 @@ pub(super) fn open<V: Volume>(
     Ok((log, contents))
 }
 
-fn read_headers<V: Volume>(volume: &mut V, owner: &Owner, numbers: &[u64]) -> Result<Vec<Header>, Failure> {
+fn read_headers<V: Volume>(volume: &mut V, owner: &Owner, numbers: &[u64]) -> Result<Vec<Header>, ReplicaError> {
     let mut headers = Vec::new();
     for (position, number) in numbers.iter().enumerate() {
         let name = format::segment_name(*number);
         let path = volume.path(&name);
-        let corrupt = |reason| Failure::Corrupt { path: path.clone(), offset: 0, reason };
+        let corrupt = |reason| ReplicaError::Corrupt { path: path.clone(), offset: 0, reason };
         if position > 0 && *number != numbers[position - 1] + 1 {
             return Err(corrupt("the segment before this one is missing"));
         }
@@ -104,7 +104,7 @@ fn read_headers<V: Volume>(volume: &mut V, owner: &Owner, numbers: &[u64]) -> Re
         }
     }
     if headers.is_empty() {
-        return Err(Failure::Wiped { path: volume.path("") });
+        return Err(ReplicaError::Wiped { path: volume.path("") });
     }
     Ok(headers)
 }
@@ -171,8 +171,8 @@ impl Replay {
         Ok(last_index)
     }
 
-    fn finish(self) -> Result<(LogState, LogContents), Failure> {
-        let contradiction = |reason, left, right| Failure::Contradiction { reason, left, right };
+    fn finish(self) -> Result<(LogState, LogContents), ReplicaError> {
+        let contradiction = |reason, left, right| ReplicaError::Contradiction { reason, left, right };
         let state = self.state.ok_or(contradiction("the log holds no state", 0, 0))?;
         let entries: Vec<LogEntry> =
             self.entries.into_values().filter(|entry| entry.index > state.base_index).collect();

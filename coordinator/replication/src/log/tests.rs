@@ -12,7 +12,7 @@ use bytes::Bytes;
 use proto::internal::{Configuration, HardState, LogEntry, SnapshotMetadata};
 
 use super::{Log, LogContents, LogSettings, Owner};
-use crate::{Compaction, Failure, FileVolume, MemoryVolume, Volume, Write};
+use crate::{Compaction, FileVolume, MemoryVolume, ReplicaError, Volume, Write};
 
 /// A disk whose bytes a test may look at and change.
 trait Disk {
@@ -153,7 +153,7 @@ fn create<D: Disk>() -> D {
     disk
 }
 
-fn try_open<D: Disk>(disk: &D, settings: LogSettings) -> Result<(Log<D::V>, LogContents), Failure> {
+fn try_open<D: Disk>(disk: &D, settings: LogSettings) -> Result<(Log<D::V>, LogContents), ReplicaError> {
     Log::open(disk.volume(), &owner(), settings)
 }
 
@@ -284,7 +284,7 @@ fn every_flip_in_an_unsynced_record_loses_only_that_record<D: Disk>() {
 
 fn check_corrupt<D: Disk>(disk: &D, name: &str, position: usize) {
     match try_open(disk, LARGE) {
-        Err(Failure::Corrupt { path, offset, .. }) => {
+        Err(ReplicaError::Corrupt { path, offset, .. }) => {
             assert_eq!(path.file_name(), Path::new(name).file_name());
             assert!(offset <= position as u64, "byte {position} is damaged, and {offset} was named");
         }
@@ -402,23 +402,23 @@ fn a_missing_segment_is_refused<D: Disk>() {
     fill(&disk, SMALL, &writes);
     let names = disk.names();
     disk.remove(&names[1]);
-    assert!(matches!(try_open(&disk, SMALL), Err(Failure::Corrupt { .. })));
+    assert!(matches!(try_open(&disk, SMALL), Err(ReplicaError::Corrupt { .. })));
     names.iter().filter(|name| **name != names[1]).for_each(|name| disk.remove(name));
-    assert!(matches!(try_open(&disk, SMALL), Err(Failure::Wiped { .. })));
+    assert!(matches!(try_open(&disk, SMALL), Err(ReplicaError::Wiped { .. })));
 }
 
 fn another_members_log_is_refused<D: Disk>() {
     let disk = create::<D>();
     for (cluster_id, member_id) in [("grid", 4), ("gird", 3)] {
         let other = Owner { cluster_id: cluster_id.to_owned(), member_id };
-        assert!(matches!(Log::open(disk.volume(), &other, LARGE), Err(Failure::Corrupt { .. })));
+        assert!(matches!(Log::open(disk.volume(), &other, LARGE), Err(ReplicaError::Corrupt { .. })));
     }
 }
 
 fn a_commit_index_beyond_the_log_is_refused<D: Disk>() {
     let disk = create::<D>();
     fill(&disk, LARGE, &[write(1, 9, 1, 1..=8)]);
-    assert!(matches!(try_open(&disk, LARGE), Err(Failure::Contradiction { left: 9, right: 8, .. })));
+    assert!(matches!(try_open(&disk, LARGE), Err(ReplicaError::Contradiction { left: 9, right: 8, .. })));
 }
 
 fn an_idle_log_leaves_one_mark<D: Disk>() {
@@ -445,10 +445,10 @@ fn a_failed_sync_poisons_the_log() {
     log.append(&write(1, 0, 1, 1..=1)).unwrap();
     log.volume_mut().fail_next_sync();
     let failure = log.sync().unwrap_err();
-    assert!(matches!(failure, Failure::Sync { .. }));
+    assert!(matches!(failure, ReplicaError::Sync { .. }));
     assert_eq!(failure.exit_code(), 70);
-    assert!(matches!(log.sync(), Err(Failure::Poisoned { .. })));
-    assert!(matches!(log.append(&write(2, 0, 1, 2..=2)), Err(Failure::Poisoned { .. })));
+    assert!(matches!(log.sync(), Err(ReplicaError::Poisoned { .. })));
+    assert!(matches!(log.append(&write(2, 0, 1, 2..=2)), Err(ReplicaError::Poisoned { .. })));
 }
 
 #[test]
@@ -456,5 +456,5 @@ fn a_failed_sync_at_the_start_is_no_start() {
     let disk = create::<Memory>();
     let mut volume = disk.volume();
     volume.fail_next_sync();
-    assert!(matches!(Log::open(volume, &owner(), LARGE), Err(Failure::Sync { .. })));
+    assert!(matches!(Log::open(volume, &owner(), LARGE), Err(ReplicaError::Sync { .. })));
 }

@@ -54,14 +54,14 @@ impl Replica {
         if raft.prs().has_quorum(&[self.id, message.from].into_iter().collect()) {
             let index = raft.raft_log.committed;
             self.tell(message.from, Kind::ReadAnswered, message.context.to_vec(), index);
-            self.tell_commit(message.from, index);
+            self.send_commit_index(message.from, index);
         } else {
             self.reads.wait_for(message.from, message.context.to_vec(), self.ticks);
         }
     }
 
     /// Sends the commit index to a follower whose read waits for it, unless it was sent already.
-    fn tell_commit(&mut self, to: u64, commit: u64) {
+    fn send_commit_index(&mut self, to: u64, commit: u64) {
         if self.told_commit.get(&to).is_none_or(|told| *told < commit) && self.node.raft.prs().get(to).is_some() {
             self.node.raft.send_append(to);
         }

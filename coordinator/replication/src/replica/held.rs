@@ -6,7 +6,7 @@ use raft::eraftpb::Message;
 
 /// Steps of the library that aren't known to be persisted, oldest first.
 #[derive(Default)]
-pub(super) struct Held {
+pub(super) struct UnpersistedSteps {
     steps: VecDeque<Step>,
 }
 
@@ -17,7 +17,7 @@ struct Step {
     messages: Vec<Message>,
 }
 
-impl Held {
+impl UnpersistedSteps {
     pub(super) fn push(&mut self, number: u64, write: Option<bool>, messages: Vec<Message>) {
         self.steps.push_back(Step { number, write, messages });
     }

@@ -28,7 +28,7 @@ const STEADY: u64 = 1;
 /// Ticks for which an invitation is valid: ten minutes.
 const INVITED: u64 = 12_000;
 /// The most removed ids remembered. A disk that was removed earlier has long learned of it, or never returns.
-const REMEMBERED: usize = 256;
+const MAX_REMOVED_IDS: usize = 256;
 
 /// The progress of a coordinator that asked to join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ pub enum JoinState {
 
 /// The reason why a membership change was refused. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unchanged {
+pub enum MembershipError {
     /// Only a leader changes the members, once it is sure that it leads.
     #[error("this member doesn't lead")]
     NotLeading,
@@ -126,21 +126,21 @@ impl Replica {
     ///
     /// # Errors
     /// The reason why the coordinator can't join, now or ever.
-    pub fn join(&mut self, member: &Member, ready: bool) -> Result<JoinState, Unchanged> {
+    pub fn join(&mut self, member: &Member, ready: bool) -> Result<JoinState, MembershipError> {
         let (id, name) = (member.id, member.name.clone());
         let Configuration { voters, learners, removed, members, .. } = &self.members.configuration;
         if removed.contains(&id) {
-            return Err(Unchanged::Removed { id });
+            return Err(MembershipError::Removed { id });
         }
         if !self.leading() || !self.node.raft.commit_to_current_term() {
-            return Err(Unchanged::NotLeading);
+            return Err(MembershipError::NotLeading);
         }
         if voters.contains(&id) {
             return Ok(JoinState::Voter);
         }
         if learners.contains(&id) {
             if self.members.predecessor(id).is_some_and(|old| self.answers(old)) {
-                return Err(Unchanged::NameInUse { name });
+                return Err(MembershipError::NameInUse { name });
             }
             self.note_ready(id, ready);
             self.promote();
@@ -150,33 +150,33 @@ impl Replica {
         // A namesake that is neither voter nor learner is a placeholder from the founding of this group.
         let present: Vec<u64> = namesakes.iter().copied().filter(|other| self.members.takes_part(*other)).collect();
         if present.iter().any(|other| self.answers(*other)) {
-            return Err(Unchanged::NameInUse { name });
+            return Err(MembershipError::NameInUse { name });
         }
         if namesakes.is_empty() && !self.members.invited.contains_key(&name) {
-            return Err(Unchanged::Unknown { name });
+            return Err(MembershipError::Unknown { name });
         }
         let change = match present.iter().find(|other| learners.contains(other)) {
             // A learner of this name was lost before its promotion, and is removed first.
             Some(lost) => change(0, [(REMOVED, *lost)]),
             None => MembersChange { context: member.encode_to_vec().into(), ..change(0, [(LEARNER, id)]) },
         };
-        if self.change_members(&change) { Ok(JoinState::Asked) } else { Err(Unchanged::Busy) }
+        if self.change_members(&change) { Ok(JoinState::Asked) } else { Err(MembershipError::Busy) }
     }
 
     /// Invites a name: for ten minutes a coordinator with another disk may join under it, even if no member has the
     /// name or its member still answers. Invitations are lost in a change of leader.
     ///
     /// # Errors
-    /// [`Unchanged::NotLeading`]; [`Unchanged::NameInUse`] if it is the leader's own name.
-    pub fn invite(&mut self, name: &str) -> Result<(), Unchanged> {
+    /// [`MembershipError::NotLeading`]; [`MembershipError::NameInUse`] if it is the leader's own name.
+    pub fn invite(&mut self, name: &str) -> Result<(), MembershipError> {
         if !self.leading() {
-            return Err(Unchanged::NotLeading);
+            return Err(MembershipError::NotLeading);
         }
         if self.members.name_of(self.id) == name {
-            return Err(Unchanged::NameInUse { name: name.to_owned() });
+            return Err(MembershipError::NameInUse { name: name.to_owned() });
         }
         // Operators type invitations by hand, so this bound is not reached in practice.
-        if self.members.invited.len() < REMEMBERED {
+        if self.members.invited.len() < MAX_REMOVED_IDS {
             self.members.invited.insert(name.to_owned(), self.ticks + INVITED);
         }
         Ok(())
@@ -186,30 +186,30 @@ impl Replica {
     ///
     /// # Errors
     /// The reason why the member can't be removed.
-    pub fn remove(&mut self, name: &str) -> Result<(), Unchanged> {
+    pub fn remove(&mut self, name: &str) -> Result<(), MembershipError> {
         if !self.leading() || !self.node.raft.commit_to_current_term() {
-            return Err(Unchanged::NotLeading);
+            return Err(MembershipError::NotLeading);
         }
         let Configuration { members, voters, .. } = &self.members.configuration;
-        let unknown = Unchanged::Unknown { name: name.to_owned() };
+        let unknown = MembershipError::Unknown { name: name.to_owned() };
         let id = members.iter().find(|member| member.name == name).map(|member| member.id).ok_or(unknown)?;
         if id == self.id {
-            return Err(Unchanged::NameInUse { name: name.to_owned() });
+            return Err(MembershipError::NameInUse { name: name.to_owned() });
         }
         let stay: Vec<u64> = voters.iter().copied().filter(|voter| *voter != id).collect();
         let answer = stay.iter().filter(|voter| self.is_active(**voter)).count();
         if answer <= stay.len() / 2 {
             // A leader that was elected a moment ago may not have heard of everybody yet.
             if self.ticks - self.members.leads_since < self.patience() {
-                return Err(Unchanged::Busy);
+                return Err(MembershipError::Busy);
             }
-            return Err(Unchanged::NoMajority { name: name.to_owned() });
+            return Err(MembershipError::NoMajority { name: name.to_owned() });
         }
-        if self.change_members(&change(0, [(REMOVED, id)])) { Ok(()) } else { Err(Unchanged::Busy) }
+        if self.change_members(&change(0, [(REMOVED, id)])) { Ok(()) } else { Err(MembershipError::Busy) }
     }
 
     /// Ends a joint configuration as soon as it is applied, whoever began it.
-    pub(super) fn tend_members(&mut self) {
+    pub(super) fn tick_members(&mut self) {
         let now = self.ticks;
         self.members.invited.retain(|_, until| *until > now);
         if self.leading() && self.members.is_joint() {
@@ -250,7 +250,7 @@ impl Replica {
         after.members = stay.cloned().chain(joins.clone()).collect();
         after.removed.clone_from(&before.removed);
         after.removed.extend(parted.difference(&ids));
-        let surplus = after.removed.len().saturating_sub(REMEMBERED);
+        let surplus = after.removed.len().saturating_sub(MAX_REMOVED_IDS);
         after.removed.drain(..surplus);
         self.set_members(after.clone());
         // A newcomer counts as just heard, because it must fetch a snapshot before it can answer.

@@ -10,26 +10,26 @@ pub(super) struct Reads {
     /// Ticks after which a read counts as lost. Until then raft-rs repeats a round's message with each heartbeat.
     patience: u64,
     counter: u64,
-    waiting: Waiting,
+    waiting: ReadBatch,
     waiting_since: u64,
     rounds: BTreeMap<u64, Round>,
 }
 
 struct Round {
-    waiting: Waiting,
+    waiting: ReadBatch,
     since: u64,
 }
 
 /// The reads that share a round.
 #[derive(Default)]
-pub(super) struct Waiting {
+pub(super) struct ReadBatch {
     /// The callers' numbers.
     pub own: Vec<u64>,
     /// Followers' ids, each with the context of its request. Followers repeat lost requests themselves.
     pub of_followers: Vec<(u64, Vec<u8>)>,
 }
 
-impl Waiting {
+impl ReadBatch {
     fn is_empty(&self) -> bool {
         self.own.is_empty() && self.of_followers.is_empty()
     }
@@ -42,7 +42,7 @@ impl Reads {
             boot,
             patience,
             counter: 0,
-            waiting: Waiting::default(),
+            waiting: ReadBatch::default(),
             waiting_since: 0,
             rounds: BTreeMap::new(),
         }
@@ -59,7 +59,7 @@ impl Reads {
         waiting.of_followers.push((member, context));
     }
 
-    fn since(&mut self, now: u64) -> &mut Waiting {
+    fn since(&mut self, now: u64) -> &mut ReadBatch {
         if self.waiting.is_empty() {
             self.waiting_since = now;
         }
@@ -92,7 +92,7 @@ impl Reads {
     }
 
     /// Ends the round with this context and returns its reads; empty if the round is unknown.
-    pub(super) fn answered(&mut self, context: &[u8]) -> Waiting {
+    pub(super) fn answered(&mut self, context: &[u8]) -> ReadBatch {
         let own: Vec<u8> = [self.member, self.boot].iter().flat_map(|number| number.to_le_bytes()).collect();
         let counter = context.strip_prefix(&*own).and_then(|counter| counter.try_into().ok()).map(u64::from_le_bytes);
         counter.and_then(|counter| self.rounds.remove(&counter)).map(|round| round.waiting).unwrap_or_default()

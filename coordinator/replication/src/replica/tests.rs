@@ -4,7 +4,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use proto::internal::{Configuration, HardState, LogEntry, PeerMessage, SnapshotMetadata};
 
-use super::{Refused, Replica};
+use super::{PeerMessageError, Replica};
 use crate::{Input, Outputs, Proposal, RaftRole, Recovered, Settings, Trailing, Write};
 
 fn recovered(last: u64) -> Recovered {
@@ -200,7 +200,7 @@ fn a_received_snapshot_comes_out_to_be_installed_once_and_the_log_goes_on_behind
     assert_eq!((write.snapshot.as_ref(), write.must_sync), (Some(&metadata), true));
     assert!(outputs.messages.is_empty(), "acknowledged only when the log knows of it");
     let busy = replica.step(Input::Message(message(14, None))).unwrap_err();
-    assert_eq!(busy, Refused::Untimely { kind: 14 });
+    assert_eq!(busy, PeerMessageError::Untimely { kind: 14 });
     (0..100).for_each(|_| replica.step(Input::Tick).unwrap());
     replica.step(Input::Persisted { number: write.number }).unwrap();
     replica.step(Input::Installed { metadata }).unwrap();
@@ -270,7 +270,7 @@ fn an_old_copy_of_a_disk_is_told_by_whoever_remembers_its_later_term() {
         }
     };
     let refused = copy.step(Input::Message(told.clone())).unwrap_err();
-    assert_eq!(refused, Refused::Forgotten { known: 7, term: 3 });
+    assert_eq!(refused, PeerMessageError::Forgotten { known: 7, term: 3 });
     assert!(refused.is_loss());
     member.step(Input::Message(told)).unwrap();
 }
@@ -280,19 +280,19 @@ fn garbage_is_refused_by_name() {
     let good = PeerMessage { kind: 3, from: 1, to: 2, term: 3, index: 9, log_term: 2, ..PeerMessage::default() };
     let entry = |index, term, kind| LogEntry { index, term, kind, ..LogEntry::default() };
     let cases = [
-        (PeerMessage { kind: 2, ..good.clone() }, Refused::Kind { kind: 2 }),
-        (PeerMessage { kind: 77, ..good.clone() }, Refused::Kind { kind: 77 }),
-        (PeerMessage { to: 3, ..good.clone() }, Refused::Receiver { to: 3 }),
-        (PeerMessage { from: 0, ..good.clone() }, Refused::Sender { from: 0 }),
-        (PeerMessage { from: 2, ..good.clone() }, Refused::Sender { from: 2 }),
-        (PeerMessage { term: 0, ..good.clone() }, Refused::Field { field: "term", value: 0 }),
-        (PeerMessage { log_term: 0, ..good.clone() }, Refused::Field { field: "log_term", value: 0 }),
-        (PeerMessage { entries: vec![entry(11, 3, 0)], ..good.clone() }, Refused::Entries { index: 11 }),
-        (PeerMessage { entries: vec![entry(10, 1, 0)], ..good.clone() }, Refused::Entries { index: 10 }),
-        (PeerMessage { entries: vec![entry(10, 3, 1)], ..good.clone() }, Refused::Entries { index: 10 }),
-        (PeerMessage { kind: 7, ..good.clone() }, Refused::Field { field: "snapshot", value: 0 }),
-        (PeerMessage { kind: 8, commit: 50, ..good.clone() }, Refused::Lost { index: 50, last: 9 }),
-        (PeerMessage { receiver_term: 4, ..good.clone() }, Refused::Forgotten { known: 4, term: 3 }),
+        (PeerMessage { kind: 2, ..good.clone() }, PeerMessageError::Kind { kind: 2 }),
+        (PeerMessage { kind: 77, ..good.clone() }, PeerMessageError::Kind { kind: 77 }),
+        (PeerMessage { to: 3, ..good.clone() }, PeerMessageError::Receiver { to: 3 }),
+        (PeerMessage { from: 0, ..good.clone() }, PeerMessageError::Sender { from: 0 }),
+        (PeerMessage { from: 2, ..good.clone() }, PeerMessageError::Sender { from: 2 }),
+        (PeerMessage { term: 0, ..good.clone() }, PeerMessageError::Field { field: "term", value: 0 }),
+        (PeerMessage { log_term: 0, ..good.clone() }, PeerMessageError::Field { field: "log_term", value: 0 }),
+        (PeerMessage { entries: vec![entry(11, 3, 0)], ..good.clone() }, PeerMessageError::Entries { index: 11 }),
+        (PeerMessage { entries: vec![entry(10, 1, 0)], ..good.clone() }, PeerMessageError::Entries { index: 10 }),
+        (PeerMessage { entries: vec![entry(10, 3, 1)], ..good.clone() }, PeerMessageError::Entries { index: 10 }),
+        (PeerMessage { kind: 7, ..good.clone() }, PeerMessageError::Field { field: "snapshot", value: 0 }),
+        (PeerMessage { kind: 8, commit: 50, ..good.clone() }, PeerMessageError::Lost { index: 50, last: 9 }),
+        (PeerMessage { receiver_term: 4, ..good.clone() }, PeerMessageError::Forgotten { known: 4, term: 3 }),
     ];
     let mut replica = replica(2);
     for (message, expected) in cases {

@@ -3,12 +3,12 @@
 use raft::{RawNode, StateRole};
 
 use super::storage::MemoryStorage;
-use crate::rng::Draw;
+use crate::rng::SeededRng;
 
 /// A deterministic election timeout. raft-rs draws its own from the thread's generator at every change of term or role;
 /// this type draws from the seed on the same occasions, and overrides raft-rs after each step.
 pub(super) struct Timeout {
-    draw: Draw,
+    draw: SeededRng,
     election: usize,
     current: usize,
     seen: (u64, StateRole),
@@ -16,7 +16,7 @@ pub(super) struct Timeout {
 
 impl Timeout {
     pub(super) fn new(seed: u64, election: usize) -> Timeout {
-        let mut timeout = Timeout { draw: Draw::new(seed), election, current: 0, seen: (0, StateRole::Follower) };
+        let mut timeout = Timeout { draw: SeededRng::new(seed), election, current: 0, seen: (0, StateRole::Follower) };
         timeout.redraw();
         timeout
     }

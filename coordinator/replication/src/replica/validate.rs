@@ -13,7 +13,7 @@ const CONTEXT_BYTES: usize = 64;
 
 /// The reason why a peer's message was refused. It changed nothing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum PeerMessageError {
     /// A kind that no peer of this release sends, or that only a member may say to itself.
     #[error("a message of kind {kind} isn't taken from a peer")]
     Kind {
@@ -77,10 +77,10 @@ pub enum Refused {
     },
 }
 
-impl Refused {
+impl PeerMessageError {
     /// Whether this member's disk has lost acknowledged data. Such a disk must never be used for this member again.
     pub fn is_loss(&self) -> bool {
-        matches!(self, Refused::Lost { .. } | Refused::Forgotten { .. })
+        matches!(self, PeerMessageError::Lost { .. } | PeerMessageError::Forgotten { .. })
     }
 }
 
@@ -166,17 +166,17 @@ impl Kind {
 
 /// The checks that need no Raft state. An unknown sender is accepted: it may have joined by entries that this member
 /// lacks, and may need this member's vote to replicate them.
-pub(super) fn check(message: &PeerMessage, id: u64, removed: &[u64]) -> Result<Kind, Refused> {
-    let kind = Kind::new(message.kind).ok_or(Refused::Kind { kind: message.kind })?;
+pub(super) fn check(message: &PeerMessage, id: u64, removed: &[u64]) -> Result<Kind, PeerMessageError> {
+    let kind = Kind::new(message.kind).ok_or(PeerMessageError::Kind { kind: message.kind })?;
     if message.to != id {
-        return Err(Refused::Receiver { to: message.to });
+        return Err(PeerMessageError::Receiver { to: message.to });
     }
     if message.from == 0 || message.from == id || removed.contains(&message.from) {
-        return Err(Refused::Sender { from: message.from });
+        return Err(PeerMessageError::Sender { from: message.from });
     }
     // raft-rs treats a message of term 0 as a local one.
     if message.term == 0 || message.term > HIGHEST {
-        return Err(Refused::Field { field: "term", value: message.term });
+        return Err(PeerMessageError::Field { field: "term", value: message.term });
     }
     let numbers = [
         ("log_term", message.log_term),
@@ -188,20 +188,20 @@ pub(super) fn check(message: &PeerMessage, id: u64, removed: &[u64]) -> Result<K
     ];
     for (field, value) in numbers {
         if value > HIGHEST {
-            return Err(Refused::Field { field, value });
+            return Err(PeerMessageError::Field { field, value });
         }
     }
     if message.request_snapshot != 0 {
-        return Err(Refused::Field { field: "request_snapshot", value: message.request_snapshot });
+        return Err(PeerMessageError::Field { field: "request_snapshot", value: message.request_snapshot });
     }
     if message.context.len() > CONTEXT_BYTES {
-        return Err(Refused::Field { field: "context", value: message.context.len() as u64 });
+        return Err(PeerMessageError::Field { field: "context", value: message.context.len() as u64 });
     }
     if message.snapshot.is_some() != (kind == Kind::Snapshot) {
-        return Err(Refused::Field { field: "snapshot", value: u64::from(message.snapshot.is_some()) });
+        return Err(PeerMessageError::Field { field: "snapshot", value: u64::from(message.snapshot.is_some()) });
     }
     if !message.entries.is_empty() && kind != Kind::Append {
-        return Err(Refused::Field { field: "entries", value: message.entries.len() as u64 });
+        return Err(PeerMessageError::Field { field: "entries", value: message.entries.len() as u64 });
     }
     if kind == Kind::Append {
         check_entries(message)?;
@@ -219,21 +219,21 @@ pub(super) fn check_against(
     node: &RawNode<MemoryStorage>,
     must_sync: bool,
     installing: bool,
-) -> Result<bool, Refused> {
+) -> Result<bool, PeerMessageError> {
     let raft = &node.raft;
     let last = raft.raft_log.last_index();
-    let untimely = Refused::Untimely { kind: message.kind };
+    let untimely = PeerMessageError::Untimely { kind: message.kind };
     if message.receiver_term > raft.term {
-        return Err(Refused::Forgotten { known: message.receiver_term, term: raft.term });
+        return Err(PeerMessageError::Forgotten { known: message.receiver_term, term: raft.term });
     }
     match kind {
         Kind::Heartbeat if message.term >= raft.term && message.commit > last => {
-            Err(Refused::Lost { index: message.commit, last })
+            Err(PeerMessageError::Lost { index: message.commit, last })
         }
         Kind::AppendResponse if message.term == raft.term && raft.state == StateRole::Leader => {
             let matched = raft.prs().get(message.from).map_or(0, |progress| progress.matched);
             if !message.reject && message.index > last {
-                return Err(Refused::Field { field: "index", value: message.index });
+                return Err(PeerMessageError::Field { field: "index", value: message.index });
             }
             // A rejection of an index that the follower has matched in this term is stale. Stepping it would move the
             // probe below the matched index (raft-rs issue 557).
@@ -247,8 +247,8 @@ pub(super) fn check_against(
 }
 
 /// Checks that raft-rs accepts the configuration, and that `id` is a member.
-pub(super) fn check_configuration(configuration: &Configuration, id: u64) -> Result<(), Refused> {
-    let refuse = |reason| Err(Refused::Snapshot { reason });
+pub(super) fn check_configuration(configuration: &Configuration, id: u64) -> Result<(), PeerMessageError> {
+    let refuse = |reason| Err(PeerMessageError::Snapshot { reason });
     let Configuration { voters, learners, voters_outgoing: outgoing, learners_next, auto_leave, .. } = configuration;
     let all = ids_of(configuration);
     let repeats = |ids: &[u64]| ids.iter().collect::<BTreeSet<_>>().len() < ids.len();
@@ -286,27 +286,27 @@ fn is_entry(kind: u32, data: &[u8]) -> bool {
             && MembersChange::decode(data).is_ok_and(|change| convert::change_to_raft(&change).is_some()))
 }
 
-fn check_entries(message: &PeerMessage) -> Result<(), Refused> {
+fn check_entries(message: &PeerMessage) -> Result<(), PeerMessageError> {
     // raft-rs reports term 0 for any index beyond its log, so a `log_term` of 0 would match there.
     if (message.index == 0) != (message.log_term == 0) || message.log_term > message.term {
-        return Err(Refused::Field { field: "log_term", value: message.log_term });
+        return Err(PeerMessageError::Field { field: "log_term", value: message.log_term });
     }
     let mut before = (message.index, message.log_term);
     for LogEntry { kind, term, index, data, .. } in &message.entries {
         if !is_entry(*kind, data) || *index != before.0 + 1 || *term == 0 || *term < before.1 || *term > message.term {
-            return Err(Refused::Entries { index: *index });
+            return Err(PeerMessageError::Entries { index: *index });
         }
         before = (*index, *term);
     }
     Ok(())
 }
 
-fn check_snapshot(metadata: &SnapshotMetadata, term: u64, id: u64) -> Result<(), Refused> {
+fn check_snapshot(metadata: &SnapshotMetadata, term: u64, id: u64) -> Result<(), PeerMessageError> {
     if metadata.index == 0 || metadata.index > HIGHEST || metadata.term == 0 || metadata.term > term {
-        return Err(Refused::Snapshot { reason: "its index or term can't be" });
+        return Err(PeerMessageError::Snapshot { reason: "its index or term can't be" });
     }
     match &metadata.configuration {
         Some(configuration) => check_configuration(configuration, id),
-        None => Err(Refused::Snapshot { reason: "its members are missing" }),
+        None => Err(PeerMessageError::Snapshot { reason: "its members are missing" }),
     }
 }

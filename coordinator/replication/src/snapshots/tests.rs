@@ -3,7 +3,7 @@
 use proto::internal::{Configuration, SnapshotMetadata};
 
 use super::Snapshots;
-use crate::{Crash, Failure, FileVolume, MemoryVolume, Volume};
+use crate::{Crash, FileVolume, MemoryVolume, ReplicaError, Volume};
 
 fn members() -> Configuration {
     Configuration { voters: vec![1, 2, 3], ..Configuration::default() }
@@ -53,7 +53,7 @@ fn the_newest_two_that_the_log_knows_are_kept_and_all_newer_ones() {
     snapshots.prune(40).unwrap();
     assert_eq!(indexes(&snapshots), [30, 40]);
     let pruned = SnapshotMetadata { index: 20, term: 2, size: 1500, ..SnapshotMetadata::default() };
-    assert!(matches!(snapshots.read(&pruned, 0, 10), Err(Failure::SnapshotMissing { index: 20 })));
+    assert!(matches!(snapshots.read(&pruned, 0, 10), Err(ReplicaError::SnapshotMissing { index: 20 })));
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn every_flip_in_a_snapshot_is_found_when_it_is_read() {
         let mut damaged = volume.clone();
         damaged.flip(&name, position, 1 << (position % 8));
         let found = Snapshots::open(damaged).and_then(|snapshots| snapshots.load(&metadata));
-        assert!(matches!(found, Err(Failure::Corrupt { .. })), "byte {position}");
+        assert!(matches!(found, Err(ReplicaError::Corrupt { .. })), "byte {position}");
     }
 }
 
@@ -82,7 +82,7 @@ fn a_received_snapshot_that_is_not_what_was_announced_is_removed() {
         let mut incoming = other.receive(&announced).unwrap();
         other.write(&mut incoming, received).unwrap();
         assert_eq!(incoming.size(), received.len() as u64);
-        assert!(matches!(other.finish(incoming), Err(Failure::SnapshotDamaged { index: 5, .. })));
+        assert!(matches!(other.finish(incoming), Err(ReplicaError::SnapshotDamaged { index: 5, .. })));
         assert!(other.into_volume().names().unwrap().is_empty());
     }
 }
@@ -120,7 +120,7 @@ fn a_snapshot_that_fills_the_disk_gives_its_space_back() {
         snapshots.volume_mut().fail_next_append();
         let written =
             if in_footer { snapshots.finish(incoming).map(drop) } else { snapshots.write(&mut incoming, b"second") };
-        assert!(matches!(written, Err(Failure::Io { .. })));
+        assert!(matches!(written, Err(ReplicaError::Io { .. })));
         assert!(snapshots.into_volume().names().unwrap().is_empty());
     }
 }

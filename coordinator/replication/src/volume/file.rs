@@ -11,7 +11,7 @@ use std::{
 use rustix::fs::{FlockOperation, flock};
 
 use super::{Volume, failed, sync_failed};
-use crate::Failure;
+use crate::ReplicaError;
 
 mod reserve;
 
@@ -23,12 +23,12 @@ pub struct FileVolume {
     path: PathBuf,
     directory: File,
     open: BTreeMap<String, File>,
-    room: Room,
+    room: LowSpacePolicy,
 }
 
 /// A volume's policy for a disk that is almost full.
 #[derive(Debug)]
-enum Room {
+enum LowSpacePolicy {
     /// The volume uses the disk to its last byte.
     Disk,
     /// The volume releases this reserve when the disk is full.
@@ -41,8 +41,8 @@ impl FileVolume {
     /// Opens a directory, and makes it if need be; its parent has to exist.
     ///
     /// # Errors
-    /// [`Failure::InUse`] while another process, or another volume of this one, has it open.
-    pub fn open(path: &Path) -> Result<FileVolume, Failure> {
+    /// [`ReplicaError::InUse`] while another process, or another volume of this one, has it open.
+    pub fn open(path: &Path) -> Result<FileVolume, ReplicaError> {
         match fs::create_dir(path) {
             Ok(()) => {
                 let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -54,26 +54,28 @@ impl FileVolume {
         }
         let directory = File::open(path).map_err(failed("open", path.to_owned()))?;
         match flock(&directory, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => Ok(FileVolume { path: path.to_owned(), directory, open: BTreeMap::new(), room: Room::Disk }),
-            Err(rustix::io::Errno::WOULDBLOCK) => Err(Failure::InUse { path: path.to_owned() }),
+            Ok(()) => {
+                Ok(FileVolume { path: path.to_owned(), directory, open: BTreeMap::new(), room: LowSpacePolicy::Disk })
+            }
+            Err(rustix::io::Errno::WOULDBLOCK) => Err(ReplicaError::InUse { path: path.to_owned() }),
             Err(error) => Err(failed("lock", path.to_owned())(error.into())),
         }
     }
 
     /// Makes the volume release a reserve rather than fail on a full disk.
     pub fn with_reserve(self, reserve: Option<Reserve>) -> FileVolume {
-        FileVolume { room: reserve.map_or(Room::Disk, Room::Reserve), ..self }
+        FileVolume { room: reserve.map_or(LowSpacePolicy::Disk, LowSpacePolicy::Reserve), ..self }
     }
 
     /// Makes appends fail as on a full disk if they would leave less than the reserve's size free, so that files that
     /// can wait never take the space that the log needs.
     pub fn sparing(self, reserve: Option<Reserve>) -> FileVolume {
-        FileVolume { room: reserve.map_or(Room::Disk, Room::Spare), ..self }
+        FileVolume { room: reserve.map_or(LowSpacePolicy::Disk, LowSpacePolicy::Spare), ..self }
     }
 
     /// Releases the reserve if the error means a full disk; returns whether the operation may be retried.
     fn made_room(&self, error: &io::Error) -> bool {
-        matches!(&self.room, Room::Reserve(reserve) if reserve::is_full(error) && reserve.release())
+        matches!(&self.room, LowSpacePolicy::Reserve(reserve) if reserve::is_full(error) && reserve.release())
     }
 
     /// The file's handle for appending; kept open, because a log syncs the same file thousands of times a second.
@@ -113,7 +115,7 @@ impl Volume for FileVolume {
     }
 
     fn append(&mut self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        if let Room::Spare(reserve) = &self.room
+        if let LowSpacePolicy::Spare(reserve) = &self.room
             && reserve.free_bytes()? < reserve.bytes().saturating_add(bytes.len() as u64)
         {
             return Err(io::ErrorKind::StorageFull.into());

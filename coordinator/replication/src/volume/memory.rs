@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::Volume;
-use crate::rng::Draw;
+use crate::rng::SeededRng;
 
 /// A directory in memory. It knows what a disk would have kept, and loses the rest when told to.
 #[derive(Clone, Debug, Default)]
@@ -56,7 +56,7 @@ impl MemoryVolume {
     pub fn crash(&mut self, crash: Crash) {
         self.sync_fails = false;
         let Crash::Power { seed } = crash else { return };
-        let mut draw = Draw::new(seed);
+        let mut draw = SeededRng::new(seed);
         let kept = draw.below(self.changes.len() as u64 + 1) as usize;
         let mut names = std::mem::take(&mut self.durable_names);
         for change in self.changes.drain(..).take(kept) {
@@ -145,7 +145,7 @@ impl NameChange {
 }
 
 impl MemoryFile {
-    fn lose_power(&mut self, draw: &mut Draw) {
+    fn lose_power(&mut self, draw: &mut SeededRng) {
         let unsynced = self.bytes.len() - self.synced;
         let kept = match draw.below(4) {
             0 => 0,

@@ -1,4 +1,4 @@
-//! A group begins anew out of one disk, and the members that were believed lost come back. They are a majority of the former
+//! A group is recovered from one disk, and the members that were believed lost come back. They are a majority of the former
 //! group, elect a leader, and send their log to the address of the survivor.
 //!
 //! Coordinators refuse such messages by the cluster's id. Here that check is absent: the new ids of disks must suffice.
@@ -14,7 +14,7 @@ use crate::{
 pub fn lost_members_return(seed: u64, plant: Plant) -> u64 {
     let mut world = World::new(seed, plant);
     world.run(9_000);
-    let mut former = world.begin_anew();
+    let mut former = world.schedule_reset();
     let mut arrived = 0;
     for _ in 0..15_000 {
         world.run(1);

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use proto::v1;
 use replication::{
     Compaction, Configuration, Crash, Election, Input, Log, LogSettings, MemoryLog, MemorySnapshots, MemoryVolume,
-    Outputs, Owner, PeerMessage, Recovered, Refused, Replica, Settings, SnapshotMetadata, Snapshots, Trailing, Write,
-    recover,
+    Outputs, Owner, PeerMessage, PeerMessageError, Recovered, Replica, Settings, SnapshotMetadata, Snapshots, Trailing,
+    Write, recover,
 };
 
 /// Segments are small, so that logs rotate and compact all the time.
@@ -121,7 +121,7 @@ impl Member {
     }
 
     /// The founder of a new group, which begins with a state and awaits members under these names.
-    pub fn anew(id: u64, name: &str, awaited: &[(u64, String)], state: &State) -> Member {
+    pub fn recovered_from(id: u64, name: &str, awaited: &[(u64, String)], state: &State) -> Member {
         let others = awaited.iter().map(|(id, name)| record(*id, name));
         let members = [record(id, name)].into_iter().chain(others).collect();
         let configuration = Configuration { voters: vec![id], members, ..Configuration::default() };
@@ -223,7 +223,7 @@ impl Running {
     /// Delivers a peer's message. A refused sender is tolerated: it may not know yet that it was removed.
     pub fn hear(&mut self, message: PeerMessage) {
         match self.replica.step(Input::Message(message)) {
-            Ok(()) | Err(Refused::Sender { .. }) => {}
+            Ok(()) | Err(PeerMessageError::Sender { .. }) => {}
             Err(refused) => panic!("no message of a healthy peer is refused: {refused}"),
         }
     }

@@ -7,13 +7,13 @@ use rand_xoshiro::{
     SplitMix64,
     rand_core::{Rng, SeedableRng},
 };
-use replication::{Crash, Input, JoinState, Outputs, PeerMessage, Proposal, Unchanged};
+use replication::{Crash, Input, JoinState, MembershipError, Outputs, PeerMessage, Proposal};
 
 use crate::member::{Member, Plant, State};
 
 const MEMBERS: u64 = 3;
 /// The interval between a non-voter's requests to join, in virtual milliseconds.
-const ASK: u64 = 100;
+const JOIN_INTERVAL_MS: u64 = 100;
 /// The tick interval, in virtual milliseconds.
 const TICK: u64 = 50;
 /// Values from here on are proposed to what is left of a group that began anew.
@@ -21,9 +21,9 @@ pub const FORMER_VALUES: u64 = 1 << 32;
 const APPEND_RESPONSE: u32 = 4;
 
 /// SplitMix64.
-pub struct Dice(SplitMix64);
+pub struct SeededRng(SplitMix64);
 
-impl Dice {
+impl SeededRng {
     fn next(&mut self) -> u64 {
         self.0.next_u64()
     }
@@ -37,7 +37,7 @@ impl Dice {
     }
 }
 
-enum Parcel {
+enum Packet {
     Message(PeerMessage),
     Snapshot(PeerMessage, Vec<u8>),
 }
@@ -59,14 +59,14 @@ pub struct Figures {
 }
 
 pub struct World {
-    pub dice: Dice,
+    pub dice: SeededRng,
     now: u64,
     pub plant: Plant,
     seed: u64,
     pub faults: bool,
     pub members: Vec<Member>,
     /// Messages in flight, in order per pair; a broken connection loses all of its messages.
-    wires: BTreeMap<(u64, u64), VecDeque<(u64, Parcel)>>,
+    wires: BTreeMap<(u64, u64), VecDeque<(u64, Packet)>>,
     pub cut: BTreeSet<(u64, u64)>,
     leaders: BTreeMap<u64, u64>,
     committed: BTreeMap<u64, (u64, Bytes)>,
@@ -87,7 +87,7 @@ pub struct World {
 impl World {
     pub fn new(seed: u64, plant: Plant) -> World {
         let mut world = World {
-            dice: Dice(SplitMix64::seed_from_u64(seed)),
+            dice: SeededRng(SplitMix64::seed_from_u64(seed)),
             now: 0,
             plant,
             seed,
@@ -122,7 +122,7 @@ impl World {
             }
             self.ask();
             for id in self.ids() {
-                if self.now.is_multiple_of(ASK) {
+                if self.now.is_multiple_of(JOIN_INTERVAL_MS) {
                     self.join(id);
                 }
                 self.pass_time(id);
@@ -172,7 +172,7 @@ impl World {
     /// and awaits others under the names of the lost. Whatever this disk had counts as promised from now on.
     ///
     /// Returns the lost members, running again as a world of their own: they were only believed to be gone.
-    pub fn begin_anew(&mut self) -> World {
+    pub fn schedule_reset(&mut self) -> World {
         let seed = self.dice.next();
         self.ids().into_iter().for_each(|id| self.crash(id, Crash::Power { seed }));
         let survivor = self.members.iter().position(|member| !member.is_ghost && member.has_joined()).unwrap();
@@ -190,7 +190,7 @@ impl World {
                 former.start(id);
             }
         }
-        self.members = newcomers.chain([Member::anew(first, &survivor.name, &awaited, &state)]).collect();
+        self.members = newcomers.chain([Member::recovered_from(first, &survivor.name, &awaited, &state)]).collect();
         self.next_id += 101;
         self.strays.clear();
         (self.wires, self.cut, self.reads) = Default::default();
@@ -267,12 +267,12 @@ impl World {
                     }
                 }
                 Ok(JoinState::Asked | JoinState::Learner | JoinState::Voter) => {}
-                Err(Unchanged::NameInUse { .. }) => self.figures.in_use += 1,
-                Err(Unchanged::Removed { .. }) => {
+                Err(MembershipError::NameInUse { .. }) => self.figures.in_use += 1,
+                Err(MembershipError::Removed { .. }) => {
                     assert!(self.member(id).is_ghost, "seed {seed}: {id} was removed, and another has its name");
                     self.figures.removed += 1;
                 }
-                Err(Unchanged::NotLeading | Unchanged::Busy) => {}
+                Err(MembershipError::NotLeading | MembershipError::Busy) => {}
                 Err(refused) => panic!("seed {seed}: {refused}"),
             }
         }
@@ -408,30 +408,30 @@ impl World {
         }
     }
 
-    fn arrive(&mut self, from: u64, to: u64, parcel: Parcel, lost: bool, repeated: bool) {
-        if let Parcel::Message(message) = &parcel {
+    fn arrive(&mut self, from: u64, to: u64, parcel: Packet, lost: bool, repeated: bool) {
+        if let Packet::Message(message) = &parcel {
             self.mistake(from, to, message, lost);
         }
         let receiver = self.member(to).running.as_mut().filter(|_| !lost);
         let delivered = receiver.is_some();
         match (parcel, receiver) {
-            (Parcel::Message(message), Some(running)) => {
+            (Packet::Message(message), Some(running)) => {
                 for _ in 0..1 + u64::from(repeated) {
                     running.hear(message.clone());
                 }
             }
-            (Parcel::Snapshot(message, content), Some(running)) => {
+            (Packet::Snapshot(message, content), Some(running)) => {
                 running.receive_snapshot(message.snapshot.as_ref().unwrap(), &content);
                 // A snapshot is refused while another is being installed, which serves as well.
                 let _ = running.replica.step(Input::Message(message));
                 self.report(from, Input::SnapshotReport { to, delivered: true });
             }
-            (Parcel::Message(message), None) => {
+            (Packet::Message(message), None) => {
                 if message.kind != APPEND_RESPONSE {
                     self.report(from, Input::Unreachable { to });
                 }
             }
-            (Parcel::Snapshot(..), None) => self.report(from, Input::SnapshotReport { to, delivered }),
+            (Packet::Snapshot(..), None) => self.report(from, Input::SnapshotReport { to, delivered }),
         }
     }
 
@@ -455,19 +455,19 @@ impl World {
             self.check(id, &outputs);
             self.figures.installs += u64::from(outputs.install.is_some());
             let running = self.member(id).running.as_mut().unwrap();
-            let snapshots: Vec<Parcel> = outputs
+            let snapshots: Vec<Packet> = outputs
                 .send_snapshot
                 .drain(..)
                 .map(|message| {
                     let content = running.snapshots.load(message.snapshot.as_ref().unwrap()).unwrap();
-                    Parcel::Snapshot(message, content)
+                    Packet::Snapshot(message, content)
                 })
                 .collect();
             running.take(&mut outputs);
             if outputs.want_snapshot && running.state.applied > 0 {
                 running.snapshot();
             }
-            self.send(id, outputs.messages.into_iter().map(Parcel::Message).chain(snapshots).collect());
+            self.send(id, outputs.messages.into_iter().map(Packet::Message).chain(snapshots).collect());
         }
     }
 
@@ -497,9 +497,9 @@ impl World {
         self.dropped.extend(&outputs.dropped);
     }
 
-    fn send(&mut self, from: u64, parcels: Vec<Parcel>) {
+    fn send(&mut self, from: u64, parcels: Vec<Packet>) {
         for parcel in parcels {
-            let (Parcel::Message(message) | Parcel::Snapshot(message, _)) = &parcel;
+            let (Packet::Message(message) | Packet::Snapshot(message, _)) = &parcel;
             let to = message.to;
             if self.members.iter().all(|member| member.id != to) {
                 let known = &self.member(from).running.as_ref().unwrap().replica.configuration().members;

@@ -12,7 +12,7 @@ use proto::{
 use super::Step;
 use crate::{
     Event, Note, Outcome, Rejection, State,
-    job::{Fact, Job, Kill, Phase, Span, TaskPhase},
+    job::{EndedAttempt, Job, Kill, Phase, Span, TaskPhase},
     limits,
 };
 
@@ -79,7 +79,7 @@ impl Step<'_> {
             None => (Stopped::default(), Note::JobEnded),
             Some(spans) => {
                 let mut stopped = self.stop(id, &spans);
-                self.hurry(id, cancel);
+                self.limit_grace(id, cancel);
                 if cancel.max_grace_ms.is_some() {
                     stopped.count += std::mem::take(&mut stopped.asked_before);
                 }
@@ -123,7 +123,7 @@ impl Step<'_> {
                 let reason: Arc<str> =
                     format!("job {id}, for which it waited, was cancelled with all behind it").into();
                 self.stop(waiting, &[Span::run(0, count)]);
-                self.hurry(waiting, cancel);
+                self.limit_grace(waiting, cancel);
                 self.state.jobs.get_mut(waiting).expect("it was found").extra_mut().reason = Some(reason);
             }
         }
@@ -201,8 +201,8 @@ impl Step<'_> {
 }
 
 /// The fact of an attempt that never started and whose task was cancelled after.
-pub(super) fn given_back(attempt: u32, wall_ms: i64) -> Fact {
-    Fact {
+pub(super) fn given_back(attempt: u32, wall_ms: i64) -> EndedAttempt {
+    EndedAttempt {
         attempt,
         session: 0,
         place: TaskPhase::Cancelled,

@@ -55,7 +55,7 @@ impl State {
 
 impl Step<'_> {
     /// Re-evaluates the jobs that depend on a job that has ended.
-    pub(super) fn tell_dependents(&mut self, ended: u64) {
+    pub(super) fn update_dependents(&mut self, ended: u64) {
         let waiting: Vec<u64> =
             self.state.indexes.dependents.range((ended, 0)..=(ended, u64::MAX)).map(|(_, waiting)| *waiting).collect();
         let alone = self.state.has(Feature::SingleEdgeEvaluation);

@@ -9,7 +9,7 @@ use super::Step;
 use crate::{
     Event, State,
     indexes::Indexes,
-    job::{Fact, Job, Lease, Phase, Publication, Rule, Span, TaskPhase},
+    job::{EndedAttempt, Job, Lease, Phase, Publication, Rule, Span, TaskPhase},
     limits,
     outcome::End,
 };
@@ -17,7 +17,7 @@ use crate::{
 /// An attempt that has no lease any more, and what is to be recorded of it.
 pub(super) struct Ending {
     pub key: AttemptKey,
-    pub fact: Fact,
+    pub fact: EndedAttempt,
     /// The reason why the attempt was asked to stop, if it was.
     pub killed: Option<Cause>,
     /// Whether trying again could help.
@@ -199,7 +199,7 @@ impl Step<'_> {
         let Ending { key, mut fact, killed, manifest, .. } = ending;
         let State { jobs, sessions, indexes, index, time_ms, .. } = &mut *self.state;
         let job = jobs.get_mut(key.job_id).expect("an attempt is of a job");
-        let Fact { cause, exit_code, signal, session, .. } = fact;
+        let EndedAttempt { cause, exit_code, signal, session, .. } = fact;
         match end {
             End::Publishing => {
                 fact.place = TaskPhase::Succeeded;
@@ -283,7 +283,7 @@ pub(super) fn requeue(job: &mut Job, indexes: &mut Indexes, id: u64, ordinal: u3
 }
 
 /// Ends a task.
-fn close(job: &mut Job, key: &AttemptKey, place: TaskPhase, mut fact: Fact) {
+fn close(job: &mut Job, key: &AttemptKey, place: TaskPhase, mut fact: EndedAttempt) {
     fact.place = place;
     job.record_fact(key.ordinal, fact);
     job.records.remove(&key.ordinal);

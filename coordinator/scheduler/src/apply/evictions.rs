@@ -15,15 +15,15 @@ use super::{
 };
 use crate::{
     Event, Feature, Outcome, Rejection, State,
-    job::{Fact, Job, Kill, Phase},
+    job::{EndedAttempt, Job, Kill, Phase},
     limits,
-    preemption::{Claim, Eviction, Grounds, Staying},
+    preemption::{Claim, Eviction, EvictionRight, RemainingLoad},
     queue::{DEFAULT, Load},
     shape::Shape,
 };
 
 /// A claim that was found valid.
-struct Approved {
+struct ValidClaim {
     shape: Shape,
     /// For each victim, its job and the ordinals of its leases.
     victims: Vec<(u64, Vec<u32>)>,
@@ -32,7 +32,7 @@ struct Approved {
 /// The claims that exist and the load that stays, while the claims of one command are checked one after the other.
 struct Review<'s> {
     state: &'s State,
-    staying: Staying<'s>,
+    staying: RemainingLoad<'s>,
     /// The claims of each queue, as a load.
     claimed: BTreeMap<&'s str, Load>,
     /// The number of claims of each job, and of each of its tasks whose memory has grown.
@@ -56,7 +56,7 @@ impl State {
     }
 
     /// Whether a requeue holds although its attempt failed before the signal. Jobs ask for one as their time runs out.
-    fn outlasts(&self, key: &AttemptKey, fact: &Fact) -> bool {
+    fn outlasts(&self, key: &AttemptKey, fact: &EndedAttempt) -> bool {
         let has_failed = fact.cause != Cause::ExitCode || fact.exit_code != 0;
         self.has(Feature::TighterStops)
             && has_failed
@@ -120,11 +120,18 @@ impl<'s> Review<'s> {
             claimed.entry(&job.terms.queue).or_default().lease(&claim.shape, false);
             *claims.entry((claim.job, claim.grown)).or_default() += 1;
         }
-        Self { state, staying: Staying::of(state), claimed, claims, rooms: BTreeMap::new(), taken: BTreeSet::new() }
+        Self {
+            state,
+            staying: RemainingLoad::of(state),
+            claimed,
+            claims,
+            rooms: BTreeMap::new(),
+            taken: BTreeSet::new(),
+        }
     }
 
     /// Checks a claim against the rules, and counts it if it is valid.
-    fn approve(&mut self, asked: &preempt::Claim) -> Option<Approved> {
+    fn approve(&mut self, asked: &preempt::Claim) -> Option<ValidClaim> {
         let state = self.state;
         let job = state.jobs.get(asked.job_id)?;
         let (name, count) = (&*job.terms.queue, asked.sessions.len() as u32);
@@ -143,7 +150,7 @@ impl<'s> Review<'s> {
             return None;
         }
 
-        let grounds = Grounds::new(name, queue, &load.with(&shape, count), &shape);
+        let grounds = EvictionRight::new(name, queue, &load.with(&shape, count), &shape);
         let ancestors = state.ancestors(job.text.spec());
         let (mut staying, mut taken, mut victims) = (self.staying.clone(), BTreeSet::new(), Vec::new());
         let mut rooms = BTreeMap::new();
@@ -183,7 +190,7 @@ impl<'s> Review<'s> {
         self.rooms.extend(rooms);
         self.claimed.insert(name, claimed.with(&shape, count));
         *self.claims.entry((asked.job_id, asked.grown)).or_default() += count;
-        Some(Approved { shape, victims })
+        Some(ValidClaim { shape, victims })
     }
 
     /// The resources of each claimant, if the job has that many tasks that wait and have no claim yet.
@@ -232,7 +239,7 @@ impl Step<'_> {
         let approved: Vec<_> =
             preempt.claims.iter().filter_map(|asked| Some((asked, review.approve(asked)?))).collect();
         let mut count = 0;
-        for (asked, Approved { shape, victims }) in approved {
+        for (asked, ValidClaim { shape, victims }) in approved {
             for (victim, ordinals) in victims {
                 self.evict(victim, &ordinals, asked.job_id);
             }
@@ -272,7 +279,7 @@ impl Step<'_> {
     }
 
     /// Bounds the grace of the tasks that a cancel has stopped.
-    pub(super) fn hurry(&mut self, id: u64, cancel: &CancelTasks) {
+    pub(super) fn limit_grace(&mut self, id: u64, cancel: &CancelTasks) {
         let Some(max_grace_ms) = cancel.max_grace_ms else { return };
         let ordinals = leased(self.state.jobs.get(id).expect("it was looked up"), &cancel.tasks);
         let by = cancel.request.as_ref().map_or("", |request| cut(&request.owner, limits::NAME_BYTES)).into();

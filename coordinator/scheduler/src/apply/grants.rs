@@ -13,7 +13,7 @@ use crate::{
     licenses::Licenses,
     limits,
     queue::Queue,
-    requirements::{Requirements, Unmet},
+    requirements::{Requirements, UnmetRequirement},
     session::Session,
     shape::Shape,
 };
@@ -55,9 +55,9 @@ impl Step<'_> {
         let queue = queues.get_mut(&job.terms.queue).expect("a job's queue exists");
         let ask = job.terms.ask.clone();
         let unmet = ask.unmet(&session.about).filter(|unmet| match unmet {
-            Unmet::Constraint(_) => true,
-            Unmet::Queue => binds_queues,
-            Unmet::OldWorker => false,
+            UnmetRequirement::Constraint(_) => true,
+            UnmetRequirement::Queue => binds_queues,
+            UnmetRequirement::OldWorker => false,
         });
         if unmet.is_some() || run.alternative as usize >= ask.shapes.len() {
             return 0;

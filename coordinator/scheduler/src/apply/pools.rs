@@ -11,7 +11,7 @@ use proto::{
 use super::{Step, cancel::cut, queues::admit_name, submit::admit_labels};
 use crate::{
     Code, Event, Feature, Outcome, Rejection, State,
-    job::{Fact, Lease},
+    job::{EndedAttempt, Lease},
     limits,
     outcome::SessionEnd,
     pools::{Launch, MACHINE_LABEL, Machine, Pool, TYPE_LABEL, pool_of},
@@ -322,7 +322,7 @@ impl Step<'_> {
     }
 
     /// Adds an attempt's cost to its job: the machine's price, if known, times the attempt's share and run time.
-    pub(super) fn charge(&mut self, about: &WorkerDescriptor, job: u64, lease: &Lease, fact: &Fact) {
+    pub(super) fn charge(&mut self, about: &WorkerDescriptor, job: u64, lease: &Lease, fact: &EndedAttempt) {
         let State { pools, jobs, time_ms, .. } = &mut *self.state;
         let of_type = about.labels.get(TYPE_LABEL);
         let price = of_type.and_then(|of_type| pools.get(&*about.pool)?.prices.get(&**of_type)).copied();

@@ -11,7 +11,7 @@ use proto::{
 use super::{Step, cancel::cut, ends::Ending};
 use crate::{
     Event, Feature, Outcome, State,
-    job::{Extra, Fact, Phase, Publication, Published, TaskPhase},
+    job::{EndedAttempt, Phase, Publication, Published, RareFields, TaskPhase},
     limits,
 };
 
@@ -88,7 +88,7 @@ impl Step<'_> {
         extra.reused_job_id = if extra.reused_tasks == 0 { 0 } else { extra.reused_job_id.max(reused) };
         // The task has ended when its outputs stand at their names, not before.
         let end_ms = publication.fact.end_ms.max(wall_ms);
-        job.record_fact(key.ordinal, Fact { end_ms, ..publication.fact });
+        job.record_fact(key.ordinal, EndedAttempt { end_ms, ..publication.fact });
         job.records.remove(&key.ordinal);
         job.tasks.set(key.ordinal, TaskPhase::Succeeded);
         job.counts.succeeded += 1;
@@ -100,7 +100,8 @@ impl Step<'_> {
     pub(super) fn publication_failed(&mut self, session: u64, key: &AttemptKey, detail: &str, retryable: bool) -> bool {
         let Some(publication) = self.take_publication(session, key) else { return false };
         let detail = cut(detail, limits::DETAIL_BYTES).into();
-        let fact = Fact { cause: Cause::StageOut, exit_code: 0, detail, place: TaskPhase::Failed, ..publication.fact };
+        let fact =
+            EndedAttempt { cause: Cause::StageOut, exit_code: 0, detail, place: TaskPhase::Failed, ..publication.fact };
         // Other nodes may have published already, and their outputs must not be mixed with another attempt's.
         let retryable = retryable && self.state.nodes_of(key.job_id) == 0;
         self.conclude(Ending { key: *key, fact, killed: None, retryable, manifest: None });
@@ -109,7 +110,7 @@ impl Step<'_> {
 }
 
 /// Replaces the keys that a task has published, and counts those that other tasks of its job have published too.
-fn compare_keys(extra: &mut Extra, ordinal: u32, manifest: &Manifest, counts_overwrites: bool) {
+fn compare_keys(extra: &mut RareFields, ordinal: u32, manifest: &Manifest, counts_overwrites: bool) {
     let withdrawn = extra.outputs.get(ordinal).map_or(0, |former| extra.keys.remove(ordinal, &former.manifest));
     let others = extra.keys.insert(ordinal, manifest);
     if counts_overwrites {

@@ -12,7 +12,7 @@ use proto::v1::{AttemptKey, Cause};
 use super::Step;
 use crate::{
     Event, Feature, State,
-    job::{Fact, TaskPhase},
+    job::{EndedAttempt, TaskPhase},
     limits,
     session::{Row, Session},
 };
@@ -42,7 +42,7 @@ fn speaks_against_the_worker(cause: Cause) -> bool {
 
 /// Whether the job's program is missing on the worker or built for another architecture, which doesn't make the worker
 /// faulty. Shells report these cases as 127 and 126.
-fn wants_another_worker(fact: &Fact) -> bool {
+fn wants_another_worker(fact: &EndedAttempt) -> bool {
     match fact.cause {
         Cause::CommandNotFound | Cause::CommandNotExecutable => true,
         cause => cause == Cause::ExitCode && matches!(fact.exit_code, 126 | 127),
@@ -51,7 +51,7 @@ fn wants_another_worker(fact: &Fact) -> bool {
 
 impl Step<'_> {
     /// Updates a worker's health from the end of an attempt that wasn't asked to stop, and may quarantine the worker.
-    pub(super) fn note_health(&mut self, session_id: u64, key: &AttemptKey, fact: &Fact, succeeded: bool) {
+    pub(super) fn note_health(&mut self, session_id: u64, key: &AttemptKey, fact: &EndedAttempt, succeeded: bool) {
         let (now_ms, needs_evidence) = (self.state.time_ms, self.state.has(Feature::QuarantineEvidence));
         let Some(session) = self.state.sessions.get_mut(&session_id) else { return };
         let health = &mut session.health;
@@ -131,7 +131,7 @@ impl State {
         let job = self.jobs.get(row.job)?;
         let first = row.lowest.max(row.highest.saturating_sub(limits::QUARANTINE_SAMPLE));
         let (mut succeeded, mut failed) = (0, 0);
-        let elsewhere = |fact: &Fact| fact.session != session_id;
+        let elsewhere = |fact: &EndedAttempt| fact.session != session_id;
         for fact in (first..row.highest).filter_map(|ordinal| job.newest_fact(ordinal)).filter(elsewhere) {
             succeeded += u32::from(fact.place == TaskPhase::Succeeded);
             failed += u32::from(fact.place == TaskPhase::Failed && speaks_against_the_worker(fact.cause));

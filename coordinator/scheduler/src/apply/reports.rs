@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     Event, Feature, Outcome, Rejection, State, Verdict,
-    job::{Fact, Lease, Phase, TaskPhase},
+    job::{EndedAttempt, Lease, Phase, TaskPhase},
     limits,
 };
 
@@ -62,7 +62,7 @@ impl State {
         if key.ordinal >= job.tasks.count() {
             return Verdict::Fenced;
         }
-        let by_this = |fact: &Fact| fact.attempt == key.attempt && fact.session == session;
+        let by_this = |fact: &EndedAttempt| fact.attempt == key.attempt && fact.session == session;
         if job.facts(key.ordinal).iter().any(by_this) { Verdict::Accepted } else { Verdict::Fenced }
     }
 }
@@ -231,9 +231,9 @@ fn is_empty(manifest: &Manifest) -> bool {
 }
 
 /// The fact to record for an attempt that a session reported.
-pub(super) fn fact_of(lease: &Lease, key: &AttemptKey, ended: &Ended, wall_ms: i64) -> Fact {
+pub(super) fn fact_of(lease: &Lease, key: &AttemptKey, ended: &Ended, wall_ms: i64) -> EndedAttempt {
     let reported = (ended.start_time_ms != 0).then_some(ended.start_time_ms);
-    Fact {
+    EndedAttempt {
         attempt: key.attempt,
         session: lease.session,
         place: TaskPhase::Failed,

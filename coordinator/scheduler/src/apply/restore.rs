@@ -13,13 +13,13 @@ use crate::{State, outcome::SessionEnd};
 /// The minimum number of job ids to skip.
 const JOBS: u64 = 10_000_000;
 /// Additional job ids to skip for each second since the last entry.
-const JOBS_A_SECOND: u64 = 1_000;
-/// The cap on job ids skipped for elapsed time, and on those skipped to reach [`Given::jobs`].
-const MOST_JOBS: u64 = 1_000_000_000;
+const SKIPPED_JOB_IDS_PER_SECOND: u64 = 1_000;
+/// The cap on job ids skipped for elapsed time, and on those skipped to reach [`HighestIds::jobs`].
+const MAX_JOBS: u64 = 1_000_000_000;
 /// Session ids to skip.
 const SESSIONS: u64 = 65_536;
-/// The cap on session ids skipped to reach [`Given::sessions`].
-const MOST_SESSIONS: u64 = 16 * SESSIONS;
+/// The cap on session ids skipped to reach [`HighestIds::sessions`].
+const MAX_SESSIONS: u64 = 16 * SESSIONS;
 
 /// Machine numbers to skip.
 const MACHINES: u64 = 1_000_000;
@@ -35,7 +35,7 @@ pub struct Interrupted {
 
 /// The highest ids that were assigned.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Given {
+pub struct HighestIds {
     /// The highest job id.
     pub jobs: u64,
     /// The highest session id.
@@ -44,14 +44,14 @@ pub struct Given {
 
 impl State {
     /// The highest ids that this state has assigned or skipped.
-    pub fn given(&self) -> Given {
-        Given { jobs: self.jobs.len(), sessions: self.session_workers.len() as u64 }
+    pub fn given(&self) -> HighestIds {
+        HighestIds { jobs: self.jobs.len(), sessions: self.session_workers.len() as u64 }
     }
 
     /// Turns a lost grid's state into the first state of a new grid, which assigns no id up to `given`. `wall_ms` is in
     /// milliseconds since the Unix epoch. This change bypasses the log, so it must not be made to a state that is being
     /// replicated.
-    pub fn begin_anew(&mut self, wall_ms: i64, given: Given) -> Interrupted {
+    pub fn schedule_reset(&mut self, wall_ms: i64, given: HighestIds) -> Interrupted {
         let silent_s = wall_ms.saturating_sub(self.wall_ms).max(0) as u64 / 1_000;
         self.wall_ms = self.wall_ms.max(wall_ms);
         let leased = self.sessions.values().flat_map(|session| session.holds.leases.iter());
@@ -78,11 +78,11 @@ impl State {
         step.pause_all_schedules();
         drop(step.finish());
         let last = self.given();
-        let unused = JOBS + silent_s.saturating_mul(JOBS_A_SECOND).min(MOST_JOBS);
+        let unused = JOBS + silent_s.saturating_mul(SKIPPED_JOB_IDS_PER_SECOND).min(MAX_JOBS);
         // A round first id makes the new grid's jobs easy to recognize.
-        let first = (last.jobs.max(given.jobs.min(last.jobs + MOST_JOBS)) + unused).next_multiple_of(JOBS);
+        let first = (last.jobs.max(given.jobs.min(last.jobs + MAX_JOBS)) + unused).next_multiple_of(JOBS);
         self.jobs.skip(first - last.jobs);
-        let sessions = given.sessions.min(last.sessions + MOST_SESSIONS).saturating_sub(last.sessions) + SESSIONS;
+        let sessions = given.sessions.min(last.sessions + MAX_SESSIONS).saturating_sub(last.sessions) + SESSIONS;
         self.next_machine = self.next_machine.saturating_add(MACHINES);
         let nobody: Arc<str> = "".into();
         self.session_workers.extend(std::iter::repeat_n(nobody, sessions as usize));

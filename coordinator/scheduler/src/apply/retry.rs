@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     Feature, Outcome, Rejection, State,
-    job::{DependencyState, Edge, Fact, Job, Span, TaskPhase},
+    job::{DependencyState, Edge, EndedAttempt, Job, Span, TaskPhase},
     limits,
     owners::Holdings,
     shape::Shape,
@@ -104,7 +104,7 @@ impl State {
     fn started_once(&self, job: &Job, spans: &[Span], failed_only: bool) -> bool {
         // After a recovery from a lost grid, a task without any attempt may have started in the old grid.
         let lost = job.extra.as_deref().is_some_and(|extra| extra.stopped_cause == Cause::WorkerLost);
-        let started = |fact: Fact| fact.session != 0 || fact.cause == Cause::WorkerLost;
+        let started = |fact: EndedAttempt| fact.session != 0 || fact.cause == Cause::WorkerLost;
         places(failed_only)
             .iter()
             .any(|place| ordinals_in(job, spans, *place).any(|ordinal| job.newest_fact(ordinal).map_or(lost, started)))
@@ -194,7 +194,7 @@ fn forget_failures(job: &mut Job, spans: &[Span]) {
     let untried = job.extra.as_deref().map_or(Cause::Unspecified, |extra| extra.stopped_cause);
     let last = |ordinal| {
         let tried = job.newest_fact(ordinal).filter(|fact| fact.place == TaskPhase::Failed);
-        (ordinal, tried.unwrap_or_else(|| Fact { cause: untried, ..given_back(0, 0) }))
+        (ordinal, tried.unwrap_or_else(|| EndedAttempt { cause: untried, ..given_back(0, 0) }))
     };
     let facts: Vec<_> = ordinals_in(job, spans, TaskPhase::Failed).map(last).collect();
     for (ordinal, fact) in facts {

@@ -14,7 +14,7 @@ use crate::{
     job::{Job, Phase},
     limits,
     outcome::SessionEnd,
-    session::{Health, Holds, Session, WorkerDescriptor},
+    session::{Health, Session, SessionHoldings, WorkerDescriptor},
     shape::Shape,
 };
 
@@ -171,7 +171,7 @@ impl Step<'_> {
             sated: false,
             health: Health::default(),
             claims: Vec::new(),
-            holds: Holds::default(),
+            holds: SessionHoldings::default(),
         };
         self.state.sessions.insert(id, session);
         self.state.session_workers.push_back(worker.clone());

@@ -8,7 +8,7 @@ use proto::{
 };
 
 use super::{Step, cancel::cut};
-use crate::{Feature, Outcome, Rejection, State, limits, owners::ONE_STREAM, requests, streams::Answer};
+use crate::{Feature, Outcome, Rejection, State, limits, owners::ONE_STREAM, requests, streams::StreamAnswer};
 
 impl State {
     pub(crate) fn admit_stream(&self, stream: &StreamJobs) -> Result<(), Rejection> {
@@ -64,7 +64,7 @@ impl Step<'_> {
                             let id = self.state.jobs.len() + 1;
                             self.accept(owner.clone(), id, job);
                             self.settle();
-                            stream.decide(Answer::Jobs(id));
+                            stream.decide(StreamAnswer::Jobs(id));
                             continue;
                         }
                         Err(rejection) => Refusal::from(rejection),
@@ -74,7 +74,7 @@ impl Step<'_> {
                 None => Refusal::from(Rejection::invalid("specs", "there is no job under this number")),
             };
             let refusal = if self.state.has(Feature::OwnerShares) { clipped(refusal) } else { refusal };
-            stream.decide(Answer::Refused(Arc::new(refusal)));
+            stream.decide(StreamAnswer::Refused(Arc::new(refusal)));
         }
         let (last, decided) = (stream.last, stream.answers(first, end));
         if is_new {

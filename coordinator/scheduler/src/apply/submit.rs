@@ -16,7 +16,8 @@ use crate::{
     Code, Event, Feature, Outcome, Rejection, State,
     blobs::Hash,
     job::{
-        Array, Asked, Counts, Edge, Extra, Indexed, Job, JobSettings, Moment, Runs, TaskPhase, Tasks, Text, backoff_of,
+        Array, Counts, Edge, HasJobTerms, Indexed, Job, JobSettings, OptionalTime, RareFields, Runs, TaskPhase, Tasks,
+        Text, backoff_of,
     },
     limits,
     memory::footprint,
@@ -367,7 +368,7 @@ impl Step<'_> {
         let ranges = (asked.is_array || asked.nodes > 0).then(|| Array::new(asked.ranges.clone()));
         let not_before_ms = asked.not_before_ms;
         let extra = (ranges.is_some() || not_before_ms.is_some() || !edges.is_empty() || !blobs.is_empty())
-            .then(|| Box::new(Extra { ranges, after: edges, blobs, not_before_ms, ..Extra::default() }));
+            .then(|| Box::new(RareFields { ranges, after: edges, blobs, not_before_ms, ..RareFields::default() }));
         let id = state.jobs.len() + 1;
         let mut job = Job {
             // The spec is copied: a slice would keep the whole entry in memory.
@@ -377,8 +378,8 @@ impl Step<'_> {
             records: OrdMap::new(),
             counts,
             created_ms: state.wall_ms,
-            started_ms: Moment::NONE,
-            ended_ms: Moment::NONE,
+            started_ms: OptionalTime::NONE,
+            ended_ms: OptionalTime::NONE,
             ended_s: 0,
             highest_attempt: 0,
             runs: Runs::default(),

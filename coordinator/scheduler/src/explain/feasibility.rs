@@ -8,7 +8,7 @@ use proto::{
 use super::Pool;
 use crate::{
     State,
-    job::Asked,
+    job::HasJobTerms,
     plan::{Barriers, Claimant},
     pools::TYPE_LABEL,
     queue::DEFAULT,

@@ -13,9 +13,9 @@ use crate::{
 };
 
 /// The most open jobs of the owner, newest first, that are searched for parent tasks.
-const JOBS_LOOKED_AT: usize = 10_000;
+const MAX_SEARCHED_JOBS: usize = 10_000;
 /// The most bytes of specs that are searched for parent tasks.
-const BYTES_LOOKED_AT: usize = 16 << 20;
+const MAX_SEARCHED_BYTES: usize = 16 << 20;
 
 impl State {
     /// The reason to wait, if a job needs capacity that is held by tasks that submitted jobs. If these tasks wait for
@@ -69,10 +69,10 @@ impl State {
     fn open_jobs_of(&self, owner: &str) -> impl Iterator<Item = &Job> {
         let line = self.indexes.open.get(owner).into_iter();
         let newest = line.flat_map(|line| line.before((0, u64::MAX)).rev());
-        let jobs = newest.take(JOBS_LOOKED_AT).filter_map(|(_, id)| self.jobs.get(id));
+        let jobs = newest.take(MAX_SEARCHED_JOBS).filter_map(|(_, id)| self.jobs.get(id));
         jobs.scan(0, |bytes, job| {
             *bytes += job.text.size();
-            (*bytes <= BYTES_LOOKED_AT).then_some(job)
+            (*bytes <= MAX_SEARCHED_BYTES).then_some(job)
         })
     }
 

@@ -17,9 +17,9 @@ const COUNTED_AHEAD: usize = 50_000;
 const WEIGHED_AHEAD: usize = 1_000;
 
 /// The number of leases that are sampled for their mean age.
-const AGES_LOOKED_AT: usize = 256;
+const MAX_SAMPLED_LEASES: usize = 256;
 /// No start is estimated once running tasks are older than this multiple of the recent mean run time.
-const LIKE_BEFORE: u64 = 2;
+const MAX_AGE_FACTOR: u64 = 2;
 
 impl State {
     /// A job's position in its queue, from 1, and the job just ahead of it; `None` for a job that isn't ready.
@@ -101,7 +101,7 @@ impl State {
         }
         let recent_ms = queue.recent.run_ms / u64::from(queue.recent.ends.max(1));
         let age_ms = self.mean_age_ms(name);
-        if queue.recent.ends == 0 || age_ms > LIKE_BEFORE * recent_ms {
+        if queue.recent.ends == 0 || age_ms > MAX_AGE_FACTOR * recent_ms {
             return None;
         }
         let mean_ms = recent_ms.max(age_ms);
@@ -119,7 +119,7 @@ impl State {
             let lease = job.records.get(ordinal)?.lease().filter(|lease| !lease.ahead)?;
             Some(self.time_ms.saturating_sub(lease.granted_ms))
         };
-        let leases = self.sessions.values().flat_map(|session| session.holds.leases.iter()).take(AGES_LOOKED_AT);
+        let leases = self.sessions.values().flat_map(|session| session.holds.leases.iter()).take(MAX_SAMPLED_LEASES);
         let (count, total) = leases.filter_map(held).fold((0, 0), |(count, total), age| (count + 1, total + age));
         total / u64::max(count, 1)
     }

@@ -37,7 +37,7 @@ impl State {
 
     /// The prospects of preemption for a job that waits only for room on a worker.
     pub(super) fn reason_of_preemption(&self, id: u64, job: &Job, ask: &Requirements) -> Option<Reason> {
-        if !self.has_grounds(job) {
+        if !self.has_eviction_right(job) {
             return None;
         }
         let forecast = self.forecast_evictions(&Claimant::of(id, job, ask), job.terms.nodes().max(1).into());
@@ -67,7 +67,7 @@ impl State {
         let name = &job.terms.queue;
         let of_queue = |id: u64| self.jobs.get(id).is_some_and(|job| job.terms.queue == *name);
         let claims = self.sessions.values().flat_map(|session| &session.claims).filter(|claim| of_queue(claim.job));
-        self.has_grounds(job).then(|| match claims.count() + job.terms.nodes().max(1) as usize {
+        self.has_eviction_right(job).then(|| match claims.count() + job.terms.nodes().max(1) as usize {
             wanted if wanted > limits::CLAIMS_OF_A_QUEUE => {
                 format!("it may preempt once other tasks of queue `{name}` have got their room")
             }

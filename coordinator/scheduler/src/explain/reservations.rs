@@ -5,21 +5,21 @@ use std::collections::BTreeMap;
 use proto::v1::{Reason, WaitReason};
 
 use super::{preemption::span, reason};
-use crate::{State, plan::Barrier, reservations::Standing};
+use crate::{State, plan::Barrier, reservations::Precedence};
 
 /// No shorter time limit is advised: the moment would be over before the user has acted.
-const LEAST_ADVISED_MS: u64 = 10_000;
+const MIN_ADVISED_MS: u64 = 10_000;
 
 impl Barrier {
     pub(super) fn reason(&self, kind: WaitReason, workers: u32, subject: &str) -> Reason {
         let why = match self.outranks {
-            Some(Standing { guaranteed: true, .. }) => "which is within its queue's guarantee".to_owned(),
-            Some(Standing { tier, .. }) => format!("whose queue has tier {tier}"),
+            Some(Precedence { guaranteed: true, .. }) => "which is within its queue's guarantee".to_owned(),
+            Some(Precedence { tier, .. }) => format!("whose queue has tier {tier}"),
             None => "whose turn came first".to_owned(),
         };
         // A margin keeps the advice true for a while.
         let advice = match self.backfill_ms - (self.backfill_ms / 4).min(300_000) {
-            ..LEAST_ADVISED_MS => format!("see `millgrid explain {}`", self.job),
+            ..MIN_ADVISED_MS => format!("see `millgrid explain {}`", self.job),
             limit_ms @ ..120_000 => format!("with `--time {}s` or less it could use that room now", limit_ms / 1_000),
             limit_ms => format!("with `--time {}m` or less it could use that room now", limit_ms / 60_000),
         };

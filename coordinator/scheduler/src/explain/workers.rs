@@ -8,7 +8,7 @@ use super::{Pool, feasible, reason};
 use crate::{
     State,
     plan::{Barrier, Barriers},
-    requirements::{Requirements, Unmet},
+    requirements::{Requirements, UnmetRequirement},
     session::Session,
     shape::Resource,
 };
@@ -60,9 +60,9 @@ impl State {
             return Obstacle::Silent;
         }
         match ask.unmet(&session.about) {
-            Some(Unmet::Constraint(constraint)) => return Obstacle::Constraint(constraint.describe()),
-            Some(Unmet::Queue) => return Obstacle::OtherQueue,
-            Some(Unmet::OldWorker) => return Obstacle::OldWorker,
+            Some(UnmetRequirement::Constraint(constraint)) => return Obstacle::Constraint(constraint.describe()),
+            Some(UnmetRequirement::Queue) => return Obstacle::OtherQueue,
+            Some(UnmetRequirement::OldWorker) => return Obstacle::OldWorker,
             None => {}
         }
         let free = session.free();

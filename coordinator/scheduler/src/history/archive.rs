@@ -10,7 +10,7 @@ use bytes::Bytes;
 use proto::internal::{HistoryHeader, HistoryPiece, StateTasks, history_piece::Piece};
 
 use crate::{
-    Malformed, State,
+    SnapshotError, State,
     job::{Chunk, Job, Jobs, Outputs, Tombstone},
     limits,
     memory::footprint,
@@ -36,49 +36,49 @@ pub struct Archive {
     /// Jobs that begin in it, whole or in part.
     jobs: BTreeMap<u64, Arc<Job>>,
     /// The continuation of the job that an earlier segment began.
-    more: Option<(u64, More)>,
+    more: Option<(u64, JobContinuation)>,
 }
 
 #[derive(Debug, Clone, Default)]
-struct More {
+struct JobContinuation {
     chunks: Vec<(u32, Arc<Chunk>)>,
     outputs: Outputs,
 }
 
 impl Archive {
     /// Decodes a segment. The caller must have verified its checksum.
-    pub fn read(number: u32, data: &Bytes) -> Result<Self, Malformed> {
+    pub fn read(number: u32, data: &Bytes) -> Result<Self, SnapshotError> {
         let mut archive = Self { number, bytes: data.len(), settings_bytes: 0, jobs: BTreeMap::new(), more: None };
         let mut rest = data.clone();
         let mut headed = false;
         while !rest.is_empty() {
             let length = prost::decode_length_delimiter(&mut rest).ok().filter(|length| *length <= rest.len());
             let piece = length.and_then(|length| HistoryPiece::decode(rest.split_to(length)).ok());
-            let piece = piece.ok_or(Malformed("not a segment"))?;
-            match piece.piece.ok_or(Malformed("an empty piece"))? {
+            let piece = piece.ok_or(SnapshotError("not a segment"))?;
+            match piece.piece.ok_or(SnapshotError("an empty piece"))? {
                 Piece::Header(header) if header.number == number => headed = true,
-                Piece::Header(_) => return Err(Malformed("another segment")),
+                Piece::Header(_) => return Err(SnapshotError("another segment")),
                 Piece::Jobs(_) | Piece::Tasks(_) if !headed => {
-                    return Err(Malformed("the header isn't the first piece"));
+                    return Err(SnapshotError("the header isn't the first piece"));
                 }
                 Piece::Jobs(piece) => {
                     let jobs = piece.jobs.unwrap_or_default();
                     let terms = jobs.terms.iter().map(|terms| Ok(Arc::new(read_terms(terms)?)));
-                    let terms = terms.collect::<Result<Vec<_>, Malformed>>()?;
+                    let terms = terms.collect::<Result<Vec<_>, SnapshotError>>()?;
                     archive.settings_bytes += terms.iter().map(|terms| footprint::of_settings(terms)).sum::<u64>();
                     for (id, job) in piece.ids.into_iter().zip(jobs.jobs) {
-                        let terms = terms.get(job.terms as usize).ok_or(Malformed("a job without terms"))?.clone();
+                        let terms = terms.get(job.terms as usize).ok_or(SnapshotError("a job without terms"))?.clone();
                         archive.jobs.insert(id, Arc::new(read_job(job, terms)?));
                     }
                 }
                 Piece::Tasks(tasks) => archive.tasks(tasks)?,
             }
         }
-        if headed { Ok(archive) } else { Err(Malformed("not a segment")) }
+        if headed { Ok(archive) } else { Err(SnapshotError("not a segment")) }
     }
 
-    fn tasks(&mut self, piece: StateTasks) -> Result<(), Malformed> {
-        let mut more = More::default();
+    fn tasks(&mut self, piece: StateTasks) -> Result<(), SnapshotError> {
+        let mut more = JobContinuation::default();
         for chunk in piece.chunks {
             more.chunks.push((chunk.number, Arc::new(read_chunk(chunk)?)));
         }
@@ -92,7 +92,7 @@ impl Archive {
                 self.more = Some((piece.job, more));
                 Ok(())
             }
-            None => Err(Malformed("tasks without a job")),
+            None => Err(SnapshotError("tasks without a job")),
         }
     }
 
@@ -109,9 +109,9 @@ impl Archive {
     }
 }
 
-impl More {
+impl JobContinuation {
     /// Adds the tasks to their job. They stay shared, so that many reads of one job take its memory once.
-    fn add_to(&self, job: &mut Job) -> Result<(), Malformed> {
+    fn add_to(&self, job: &mut Job) -> Result<(), SnapshotError> {
         for (number, chunk) in &self.chunks {
             add_chunk(&mut job.tasks, *number, chunk.clone())?;
         }
@@ -170,7 +170,7 @@ impl State {
 
     /// A state that holds only one job from the history. It can be kept for long, unlike a clone of the whole state,
     /// which would pin all its memory. `None` if these segments don't hold what is asked for.
-    pub fn brought(&self, job: u64, archives: &[Arc<Archive>], detail: Detail) -> Result<Option<Self>, Malformed> {
+    pub fn brought(&self, job: u64, archives: &[Arc<Archive>], detail: Detail) -> Result<Option<Self>, SnapshotError> {
         let Some(record) = self.read_from(archives, job, detail)? else { return Ok(None) };
         // The job's attempts name their workers by session id; this table only grows, so it covers them.
         let session_workers = self.session_workers.clone();
@@ -179,7 +179,7 @@ impl State {
 
     /// A clone of this state with the jobs of these segments restored, only for reading: the indexes don't have them.
     /// With [`Detail::Tasks`], a job that spans several segments is restored only if all of them are given.
-    pub fn with_archives(&self, archives: &[Arc<Archive>], detail: Detail) -> Result<Self, Malformed> {
+    pub fn with_archives(&self, archives: &[Arc<Archive>], detail: Detail) -> Result<Self, SnapshotError> {
         let mut state = self.clone();
         for job in archives.iter().flat_map(|archive| archive.jobs.keys()) {
             if let Some(record) = self.read_from(archives, *job, detail)? {
@@ -189,7 +189,7 @@ impl State {
         Ok(state)
     }
 
-    fn read_from(&self, archives: &[Arc<Archive>], id: u64, detail: Detail) -> Result<Option<Arc<Job>>, Malformed> {
+    fn read_from(&self, archives: &[Arc<Archive>], id: u64, detail: Detail) -> Result<Option<Arc<Job>>, SnapshotError> {
         let Some(gone) = self.jobs.gone(id) else { return Ok(None) };
         // Other segments may hold stale copies of a job that was retried after it was written.
         let first = archives.iter().find(|archive| archive.number == gone.first_segment);

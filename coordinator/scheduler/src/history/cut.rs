@@ -10,7 +10,7 @@ use proto::{
     internal::{CutSegment, HistoryHeader, HistoryJobs, HistoryPiece, StateTasks, history_piece::Piece},
 };
 
-use super::{Cut, Next, Part, Segment};
+use super::{Cut, NextPart, Part, Segment};
 use crate::{
     Code, Event, Outcome, Rejection, State,
     apply::Step,
@@ -62,7 +62,7 @@ impl Step<'_> {
         history.set_free(*rules, id, job, false);
         history.written_bytes += job.indexed.footprint;
         writer.job(id, job);
-        Some(Part { job: id, first_segment: number, next: Next::Chunk(0) })
+        Some(Part { job: id, first_segment: number, next: NextPart::Chunk(0) })
     }
 }
 
@@ -109,11 +109,11 @@ impl Writer {
     /// Writes a job's tasks and outputs until the segment is full; returns whether the job is complete.
     fn tasks(&mut self, job: &Job, part: &mut Part) -> bool {
         let mut piece = StateTasks { job: part.job, ..StateTasks::default() };
-        if let Next::Chunk(from) = part.next {
-            part.next = Next::Output(0);
+        if let NextPart::Chunk(from) = part.next {
+            part.next = NextPart::Output(0);
             for (number, chunk) in job.tasks.chunks_from(from) {
                 if self.bytes >= limits::SEGMENT_BYTES {
-                    part.next = Next::Chunk(number);
+                    part.next = NextPart::Chunk(number);
                     break;
                 }
                 let chunk = chunk_of(number, chunk);
@@ -122,12 +122,12 @@ impl Writer {
             }
         }
         let mut whole = false;
-        if let Next::Output(from) = part.next {
+        if let NextPart::Output(from) = part.next {
             whole = true;
             let outputs = job.extra.as_deref().into_iter().flat_map(|extra| extra.outputs.iter_from(from));
             for (ordinal, published) in outputs {
                 if self.bytes >= limits::SEGMENT_BYTES {
-                    part.next = Next::Output(ordinal);
+                    part.next = NextPart::Output(ordinal);
                     whole = false;
                     break;
                 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use proto::{ranges, v1::IndexRange};
 
 /// The number of ranges from which lookups use a binary search.
-const MANY: usize = 8;
+const BINARY_SEARCH_THRESHOLD: usize = 8;
 
 /// The ranges of an array, with a fast lookup from ordinal to index: one log entry may need thousands of lookups.
 #[derive(Debug, Clone)]
@@ -18,7 +18,7 @@ pub(crate) struct Array {
 impl Array {
     /// Builds an array from ranges that were validated.
     pub fn new(ranges: Vec<IndexRange>) -> Self {
-        let ends = (ranges.len() >= MANY).then(|| {
+        let ends = (ranges.len() >= BINARY_SEARCH_THRESHOLD).then(|| {
             let mut end = 0;
             let ends = ranges.iter().map(|range| {
                 end += range.count() as u32;
@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn an_index_is_found_among_few_and_among_many_ranges() {
-        for count in [1, MANY as u64 - 1, MANY as u64, 100] {
+        for count in [1, BINARY_SEARCH_THRESHOLD as u64 - 1, BINARY_SEARCH_THRESHOLD as u64, 100] {
             let ranges: Vec<IndexRange> =
                 (0..count).rev().map(|at| IndexRange { first: 100 * at, last: 100 * at + at % 3, step: 1 }).collect();
             let indexes: Vec<u64> = ranges.iter().flat_map(|range| range.first..=range.last).collect();

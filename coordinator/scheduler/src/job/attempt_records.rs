@@ -10,7 +10,7 @@ use crate::limits;
 
 /// The end of one attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Fact {
+pub(crate) struct EndedAttempt {
     pub attempt: u32,
     /// The session that held the attempt; 0 if it was returned unstarted and its task then ended without another.
     pub session: u64,
@@ -73,7 +73,7 @@ impl AttemptRecords {
         }
     }
 
-    pub fn newest(&self, position: usize, base_ms: i64) -> Option<Fact> {
+    pub fn newest(&self, position: usize, base_ms: i64) -> Option<EndedAttempt> {
         match self.newest[position] {
             0 => None,
             at => Some(self.read(at, base_ms).0),
@@ -81,7 +81,7 @@ impl AttemptRecords {
     }
 
     /// All kept facts of one task, oldest first.
-    pub fn all(&self, position: usize, base_ms: i64) -> Vec<Fact> {
+    pub fn all(&self, position: usize, base_ms: i64) -> Vec<EndedAttempt> {
         let mut facts = Vec::new();
         let mut at = self.newest[position];
         while at != 0 && facts.len() < limits::ATTEMPTS as usize {
@@ -93,7 +93,7 @@ impl AttemptRecords {
         facts
     }
 
-    pub fn append(&mut self, position: usize, base_ms: i64, fact: &Fact) {
+    pub fn append(&mut self, position: usize, base_ms: i64, fact: &EndedAttempt) {
         let mut before = self.newest[position];
         let mut depth = if before == 0 { 0 } else { self.head(before).0.depth + 1 };
         // Rewriting only at twice the kept number amortizes its cost.
@@ -120,7 +120,7 @@ impl AttemptRecords {
         *self = kept;
     }
 
-    fn write(&mut self, position: usize, before: u32, depth: u32, base_ms: i64, fact: &Fact) {
+    fn write(&mut self, position: usize, before: u32, depth: u32, base_ms: i64, fact: &EndedAttempt) {
         let at = self.entries.len() as u32 + 1;
         let out = &mut self.entries;
         if out.capacity() - out.len() < 64 {
@@ -166,7 +166,7 @@ impl AttemptRecords {
         (Head { before, depth, attempt }, rest)
     }
 
-    fn read(&self, at: u32, base_ms: i64) -> (Fact, u32) {
+    fn read(&self, at: u32, base_ms: i64) -> (EndedAttempt, u32) {
         let (head, mut rest) = self.head(at);
         let flags = rest.get_u8();
         let cause = Cause::try_from(i32::from(rest.get_u8())).unwrap_or_default();
@@ -185,7 +185,7 @@ impl AttemptRecords {
         });
         let image = (flags & IN_IMAGE != 0).then(|| Digest([(); 32].map(|()| rest.get_u8())));
         let length = varint(&mut rest) as usize;
-        let fact = Fact {
+        let fact = EndedAttempt {
             attempt: head.attempt,
             session,
             place: TaskPhase::from_code(flags & 7),
@@ -266,8 +266,8 @@ fn unzigzag(value: u64) -> i64 {
 mod tests {
     use super::*;
 
-    fn fact(attempt: u32) -> Fact {
-        Fact {
+    fn fact(attempt: u32) -> EndedAttempt {
+        EndedAttempt {
             attempt,
             session: 3,
             place: TaskPhase::Failed,
@@ -307,7 +307,7 @@ mod tests {
 
     #[test]
     fn an_ordinary_end_takes_about_twenty_bytes_and_a_proof() {
-        let ordinary = Fact {
+        let ordinary = EndedAttempt {
             attempt: 1,
             session: 2_000,
             place: TaskPhase::Succeeded,
@@ -327,7 +327,7 @@ mod tests {
         facts.append(0, 1_700_000_000_000, &ordinary);
         assert!(facts.entries.len() <= 24, "{} bytes", facts.entries.len());
         let without = facts.entries.len();
-        facts.append(0, 1_700_000_000_000, &Fact { log_proof: Some([1; 12]), ..ordinary });
+        facts.append(0, 1_700_000_000_000, &EndedAttempt { log_proof: Some([1; 12]), ..ordinary });
         assert_eq!(facts.entries.len(), 2 * without + 12);
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proto::v1::Cause;
 
-use super::Fact;
+use super::EndedAttempt;
 use crate::limits;
 
 /// Failures of one kind: cause, exit code, signal.
@@ -70,7 +70,7 @@ fn shell_code(cause: Cause, exit_code: i32, signal: i32) -> i32 {
     }
 }
 
-fn kind_of(fact: &Fact) -> Kind {
+fn kind_of(fact: &EndedAttempt) -> Kind {
     let exit_code = if fact.cause == Cause::ExitCode { fact.exit_code } else { 0 };
     let signal = if matches!(fact.cause, Cause::Signal | Cause::OutOfMemory) { fact.signal } else { 0 };
     (fact.cause as i32, exit_code, signal)
@@ -91,7 +91,7 @@ impl Failures {
         group.ordinals.truncate(limits::FAILURE_INDEXES);
     }
 
-    pub fn add(&mut self, ordinal: u32, fact: &Fact) {
+    pub fn add(&mut self, ordinal: u32, fact: &EndedAttempt) {
         let mut kind = kind_of(fact);
         if self.groups.len() >= limits::FAILURE_GROUPS && !self.groups.contains_key(&kind) {
             kind = *self.groups.keys().next_back().expect("there are many groups");
@@ -108,7 +108,7 @@ impl Failures {
     }
 
     /// A retry takes a failed task out of its group.
-    pub fn remove(&mut self, ordinal: u32, fact: &Fact) {
+    pub fn remove(&mut self, ordinal: u32, fact: &EndedAttempt) {
         let mut kind = kind_of(fact);
         if !self.groups.contains_key(&kind) {
             // The task was counted in the last group because there were too many groups.

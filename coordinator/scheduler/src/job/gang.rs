@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use proto::v1::Cause;
 
-use super::Fact;
+use super::EndedAttempt;
 
 /// The state that the nodes of one attempt share. It exists from their grant until the last of them has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,7 +40,7 @@ impl Gang {
 /// The end of a node, kept until the other nodes have ended too.
 #[derive(Debug, Clone)]
 pub(crate) struct NodeEnd {
-    pub fact: Fact,
+    pub fact: EndedAttempt,
     /// The reason why the node was asked to stop, if it was.
     pub killed: Option<Cause>,
     /// Whether trying again could help.

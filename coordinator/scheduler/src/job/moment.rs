@@ -2,9 +2,9 @@
 
 /// Milliseconds since the Unix epoch, or none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Moment(i64);
+pub(crate) struct OptionalTime(i64);
 
-impl Moment {
+impl OptionalTime {
     /// No time. Real times are clamped so that they never have this value.
     pub const NONE: Self = Self(i64::MIN);
 
@@ -20,7 +20,7 @@ impl Moment {
     }
 }
 
-impl From<Option<i64>> for Moment {
+impl From<Option<i64>> for OptionalTime {
     fn from(time_ms: Option<i64>) -> Self {
         Self(time_ms.map_or(i64::MIN, |time_ms| time_ms.max(i64::MIN + 1)))
     }

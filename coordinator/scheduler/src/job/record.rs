@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proto::{image::Digest, v1::Cause};
 
-use super::{Fact, NodeEnd};
+use super::{EndedAttempt, NodeEnd};
 use crate::{preemption::Eviction, shape::Shape};
 
 #[derive(Debug, Clone)]
@@ -79,7 +79,7 @@ pub(crate) struct Publication {
     /// The session that must complete the uploads, and the index of the assigning entry; absent if that session ended.
     pub assigned: Option<(u64, u64)>,
     /// The fact to record once the outputs are published.
-    pub fact: Fact,
+    pub fact: EndedAttempt,
     /// An encoded [`proto::v1::Manifest`].
     pub manifest: Bytes,
 }

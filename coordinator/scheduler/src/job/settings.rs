@@ -94,7 +94,7 @@ impl JobSettings {
 }
 
 /// A message that carries a job's terms.
-pub(crate) trait Asked {
+pub(crate) trait HasJobTerms {
     /// The tasks' requirements. The message's resources must have been validated.
     fn ask(&self) -> Requirements;
     fn terms(&self, owner: Arc<str>, queue: Arc<str>, ask: Arc<Requirements>) -> JobSettings;
@@ -102,7 +102,7 @@ pub(crate) trait Asked {
 
 macro_rules! asked {
     ($($message:ty),*) => {$(
-        impl Asked for $message {
+        impl HasJobTerms for $message {
             fn ask(&self) -> Requirements {
                 Requirements {
                     shapes: self.resources.iter().chain(&self.alternatives).map(Shape::from).collect(),

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
-    attempt_records::{AttemptRecords, Fact},
+    attempt_records::{AttemptRecords, EndedAttempt},
     small_map::SmallMap,
     span::Span,
 };
@@ -428,7 +428,7 @@ impl Tasks {
         Arc::make_mut(self.chunks.get_or_insert_with(number, || Arc::new(Chunk::uniform(rest))))
     }
 
-    pub fn append_fact(&mut self, ordinal: u32, base_ms: i64, fact: &Fact) {
+    pub fn append_fact(&mut self, ordinal: u32, base_ms: i64, fact: &EndedAttempt) {
         let length = self.length_of(ordinal / CHUNK) as usize;
         let chunk = self.chunk_mut(ordinal / CHUNK);
         let before = chunk.facts_bytes();
@@ -455,11 +455,11 @@ impl Tasks {
         self.facts_at(ordinal).map_or(0, |facts| facts.newest_attempt((ordinal % CHUNK) as usize))
     }
 
-    pub fn newest_fact(&self, ordinal: u32, base_ms: i64) -> Option<Fact> {
+    pub fn newest_fact(&self, ordinal: u32, base_ms: i64) -> Option<EndedAttempt> {
         self.facts_at(ordinal)?.newest((ordinal % CHUNK) as usize, base_ms)
     }
 
-    pub fn facts(&self, ordinal: u32, base_ms: i64) -> Vec<Fact> {
+    pub fn facts(&self, ordinal: u32, base_ms: i64) -> Vec<EndedAttempt> {
         self.facts_at(ordinal).map_or_else(Vec::new, |facts| facts.all((ordinal % CHUNK) as usize, base_ms))
     }
 

@@ -6,7 +6,7 @@
 use proto::internal::JobSubmission;
 
 use crate::{
-    job::{Extra, Job, JobSettings},
+    job::{Job, JobSettings, RareFields},
     owners::bytes_asked,
 };
 
@@ -41,7 +41,7 @@ pub(crate) fn of_job(job: &Job) -> u64 {
     JOB_BYTES + allocated(job.text.size() as u64) + job.tasks.footprint() + records + listed + extra
 }
 
-fn of_extra(extra: &Extra) -> u64 {
+fn of_extra(extra: &RareFields) -> u64 {
     let ranges = extra.ranges.as_ref().map_or(0, |array| 16 + 28 * array.ranges().len());
     let lists = [ranges, 32 * extra.blobs.len(), extra.reason.as_deref().map_or(0, str::len)];
     let lists: u64 = lists.into_iter().map(|bytes| allocated(bytes as u64)).sum();

@@ -13,14 +13,14 @@ const PROVEN_ENDS: u32 = 16;
 /// The work that a worker is granted ahead, in milliseconds.
 const AHEAD_MS: f64 = 100.0;
 /// The shortest assumed run time of a task: spawning alone takes that long.
-const LEAST_MS: f64 = 0.5;
+const MIN_MS: f64 = 0.5;
 
 /// The number of a job's tasks that make 100 ms of work for one slot; `None` if the job isn't granted ahead.
 fn depth(job: &Job) -> Option<f64> {
     if job.terms.at_most_once || job.runs.ends < PROVEN_ENDS {
         return None;
     }
-    let mean = (job.runs.run_ms as f64 / f64::from(job.runs.ends)).max(LEAST_MS);
+    let mean = (job.runs.run_ms as f64 / f64::from(job.runs.ends)).max(MIN_MS);
     (mean < AHEAD_MS).then_some(AHEAD_MS / mean)
 }
 

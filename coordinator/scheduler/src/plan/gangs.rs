@@ -10,7 +10,7 @@ use std::{
 
 use proto::internal::GrantGang;
 
-use super::{Planner, Tenure, lanes::Head};
+use super::{Planner, WorkerLifetime, lanes::Head};
 use crate::{
     job::Job,
     requirements::{Constraint, Requirements},
@@ -43,7 +43,7 @@ pub(super) struct Site<'s> {
 
 /// The result of a multi-node job's turn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Turn {
+pub(super) enum GangOutcome {
     Started,
     /// The job waits and has a reservation, so the next job like it may find another pool.
     Reserved,
@@ -53,19 +53,19 @@ pub(super) enum Turn {
 
 impl<'s> Planner<'s> {
     /// Starts a multi-node job, or reserves workers for it.
-    pub(super) fn serve_gang(&mut self, head: &Head<'s>) -> Turn {
+    pub(super) fn serve_gang(&mut self, head: &Head<'s>) -> GangOutcome {
         let ask = &*head.bucket.ask;
         if self.pool_sizes().values().all(|most| *most < ask.nodes) {
-            return Turn::Blocked;
+            return GangOutcome::Blocked;
         }
         // The job has claimed the room of evicted tasks.
         if self.pending(head) == 0 {
-            return Turn::Reserved;
+            return GangOutcome::Reserved;
         }
         if self.try_gang(head) {
-            return Turn::Started;
+            return GangOutcome::Started;
         }
-        if self.preempt(head) || self.reserve(head) { Turn::Reserved } else { Turn::Blocked }
+        if self.preempt(head) || self.reserve(head) { GangOutcome::Reserved } else { GangOutcome::Blocked }
     }
 
     /// Starts a multi-node job if it has room. Returns whether it did.
@@ -79,8 +79,8 @@ impl<'s> Planner<'s> {
         let sites = self.sites(ask);
         let placements = sites.iter().filter_map(|site| self.free_workers(head, site));
         let cost = |workers: &Vec<usize>| {
-            let liking: usize = workers.iter().map(|at| ask.liking(self.workers[*at].about)).sum();
-            (Reverse(liking), self.workers[workers[0]].tenure != Tenure::Fixed)
+            let preference_score: usize = workers.iter().map(|at| ask.preference_score(self.workers[*at].about)).sum();
+            (Reverse(preference_score), self.workers[workers[0]].tenure != WorkerLifetime::Fixed)
         };
         let Some(workers) = placements.min_by_key(cost) else { return false };
         self.start_gang(head, &workers);
@@ -127,8 +127,8 @@ impl<'s> Planner<'s> {
             self.steps = self.steps.saturating_sub(self.workers.len());
             let mut sites: BTreeMap<(&'s str, &'s str), Vec<usize>> = BTreeMap::new();
             for (at, worker) in self.workers.iter().enumerate() {
-                let suits = worker.tenure != Tenure::Expected && ask.shape_on(worker.about).is_some();
-                if suits || worker.tenure == Tenure::Pooled {
+                let suits = worker.tenure != WorkerLifetime::Expected && ask.shape_on(worker.about).is_some();
+                if suits || worker.tenure == WorkerLifetime::Pooled {
                     sites
                         .entry((worker.about.pool.as_str(), worker.about.zone()))
                         .or_default()
@@ -153,7 +153,9 @@ impl<'s> Planner<'s> {
         if free.len() < nodes {
             return None;
         }
-        free.sort_by_cached_key(|at| (Reverse(ask.liking(self.workers[*at].about)), self.workers[*at].leases));
+        free.sort_by_cached_key(|at| {
+            (Reverse(ask.preference_score(self.workers[*at].about)), self.workers[*at].leases)
+        });
         free.truncate(nodes);
         Some(free)
     }

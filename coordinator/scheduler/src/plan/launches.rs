@@ -24,7 +24,7 @@ const JOBS: usize = 256;
 /// A survey turns to no further job after this many looks at workers.
 const BUDGET: usize = 100_000;
 /// A zone that has failed is tried last for this number of boot times after its back-off.
-const DOUBTED_BOOTS: u64 = 8;
+const ZONE_PENALTY_BOOTS: u64 = 8;
 
 /// A group that may grow.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -383,6 +383,8 @@ impl<'s> Survey<'s> {
     /// zone would otherwise be tried again before the last one has had its turn.
     fn doubted_until_ms(&self, source: &Source) -> u64 {
         let ends = source.pool.shortages_in(&source.offer.group, source.zone).map(|shortage| shortage.until_ms);
-        ends.filter(|until_ms| self.now_ms < until_ms + DOUBTED_BOOTS * source.pool.boot_ms).max().unwrap_or_default()
+        ends.filter(|until_ms| self.now_ms < until_ms + ZONE_PENALTY_BOOTS * source.pool.boot_ms)
+            .max()
+            .unwrap_or_default()
     }
 }

@@ -14,8 +14,8 @@ use crate::{
 
 /// Steps of one such plan, beside one look at each worker.
 const BUDGET: usize = 6_000;
-/// Most buckets, and most jobs, whose work is added up.
-const WEIGHED: usize = 1_000;
+/// The most buckets, and the most jobs, whose work is added up.
+const MAX_SUMMED_ITEMS: usize = 1_000;
 /// The assumed run time of a task of which nothing is known: 10 minutes.
 const UNKNOWN_MS: u64 = 600_000;
 
@@ -64,12 +64,12 @@ impl State {
         let firsts = grants.iter().filter(|run| run.session >= first_new && used.insert(run.session));
         let mut firsts: Vec<&Job> = firsts.filter_map(|run| self.jobs.get(run.job_id)).collect();
         // A job with a choice may take a new machine although it has room elsewhere.
-        if firsts.iter().any(|job| job.terms.ask.shapes.len() > 1 || job.terms.ask.liking(&next) > 0) {
+        if firsts.iter().any(|job| job.terms.ask.shapes.len() > 1 || job.terms.ask.preference_score(&next) > 0) {
             let (without, more_steps) = self.grants_with(heard, booting);
             steps += more_steps;
             firsts.truncate(tasks(&grants).saturating_sub(tasks(&without)));
         }
-        let urgent = firsts.iter().filter(|job| self.has_grounds(job)).count() as u32;
+        let urgent = firsts.iter().filter(|job| self.has_eviction_right(job)).count() as u32;
         Demand { machines: firsts.iter().map(|job| job.created_ms).collect(), urgent, steps }
     }
 
@@ -107,14 +107,14 @@ impl State {
     pub fn work_for_a_machine(&self, name: &str, group: &str, log_ms: u64) -> (u64, u64) {
         let next = self.pools.get(name).and_then(|pool| Some(pool.next_worker(name, pool.group(group)?)));
         let Some(next) = next else { return (0, 0) };
-        let lines = self.indexes.ready.iter().take(WEIGHED).filter_map(|(bucket, line)| {
+        let lines = self.indexes.ready.iter().take(MAX_SUMMED_ITEMS).filter_map(|(bucket, line)| {
             let at_once = bucket.ask.shape_on(&next).filter(|_| bucket.ask.nodes == 0)?.times(&next.capacity).max(1);
             (!self.queues.get(&bucket.queue)?.paused && !self.awaits_publications(bucket)).then_some((line, at_once))
         });
         let (mut tasks, mut work_ms, mut weighed, mut jobs) = (0, 0u64, 0, 0);
         for (line, at_once) in lines {
             jobs += line.len() as u64;
-            for job in line.iter().take(WEIGHED - weighed).filter_map(|(_, id)| self.jobs.get(id)) {
+            for job in line.iter().take(MAX_SUMMED_ITEMS - weighed).filter_map(|(_, id)| self.jobs.get(id)) {
                 let pending = u64::from(job.counts.pending);
                 tasks += pending;
                 work_ms = work_ms.saturating_add(pending.saturating_mul(run_time(job, log_ms)) / at_once);

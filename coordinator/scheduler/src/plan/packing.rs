@@ -15,7 +15,7 @@ pub(super) struct Packing(BTreeSet<FreeCapacity>);
 /// A machine's room when it was last looked at.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct FreeCapacity {
-    pub liking: usize,
+    pub preference_score: usize,
     is_empty: bool,
     /// Tasks of the shape that fit.
     tasks: u64,
@@ -25,9 +25,9 @@ pub(super) struct FreeCapacity {
 }
 
 impl FreeCapacity {
-    pub fn new(position: usize, worker: &Worker, shape: &Shape, liking: usize) -> Self {
+    pub fn new(position: usize, worker: &Worker, shape: &Shape, preference_score: usize) -> Self {
         let (is_empty, tasks) = (worker.leases == 0, shape.times(&worker.free));
-        Self { liking, is_empty, tasks, cpu_milli: worker.free.cpu_milli, worker: position }
+        Self { preference_score, is_empty, tasks, cpu_milli: worker.free.cpu_milli, worker: position }
     }
 }
 
@@ -37,8 +37,8 @@ impl Packing {
     }
 
     /// The preference score of the best machine; absent if none has room.
-    pub fn liking(&self) -> Option<usize> {
-        self.0.last().map(|room| room.liking)
+    pub fn preference_score(&self) -> Option<usize> {
+        self.0.last().map(|room| room.preference_score)
     }
 
     /// The positions of the machines among the plan's workers.
@@ -53,9 +53,9 @@ impl Packing {
     /// Takes out the best of the favourite machines for so many tasks: an empty one that they fill, else the tightest busy one
     /// that holds them all, else the busy one that holds most, else an empty one. Among equals the oldest is taken.
     pub fn pop(&mut self, tasks: u64) -> Option<FreeCapacity> {
-        let liking = self.liking()?;
+        let preference_score = self.preference_score()?;
         let between = |is_empty, least, most| {
-            let first = FreeCapacity { liking, is_empty, tasks: least, cpu_milli: 0, worker: 0 };
+            let first = FreeCapacity { preference_score, is_empty, tasks: least, cpu_milli: 0, worker: 0 };
             self.0.range(first..=FreeCapacity { tasks: most, cpu_milli: u64::MAX, worker: usize::MAX, ..first })
         };
         let tightest = |is_empty, least| between(is_empty, least, u64::MAX).next();

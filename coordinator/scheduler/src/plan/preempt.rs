@@ -10,15 +10,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::internal::{Preempt, preempt};
 
-use self::search::{Found, Search, Want};
+use self::search::{CapacityRequest, FoundCapacity, Search};
 use super::{
     Planner,
     lanes::Head,
     reservations::Contender,
-    worker::{Kept, Worker},
+    worker::{ReservedCapacity, Worker},
 };
 use crate::{
-    State, job::Job, limits, preemption::Grounds, requirements::Requirements, reservations::Standing, shape::Shape,
+    State, job::Job, limits, preemption::EvictionRight, requirements::Requirements, reservations::Precedence,
+    shape::Shape,
 };
 
 /// The pause after a search, in milliseconds, is the number of leases divided by this. It bounds the cost of claimants
@@ -167,7 +168,7 @@ impl<'s> Planner<'s> {
     }
 
     /// Looks for room for up to `most` tasks: first for those within their queue's guarantee, then for the others.
-    fn find_room(&mut self, claimant: &Claimant, shape: &Shape, most: u64) -> Vec<Found> {
+    fn find_room(&mut self, claimant: &Claimant, shape: &Shape, most: u64) -> Vec<FoundCapacity> {
         let state = self.state;
         let queue = &state.queues[claimant.queue];
         let claims = self.preempting.claims.get(claimant.queue).copied().unwrap_or_default();
@@ -177,11 +178,11 @@ impl<'s> Planner<'s> {
             let guaranteed =
                 (1..=left).take_while(|count| queue.is_guaranteed(&load.with(shape, *count), shape)).last();
             let count = if claimant.nodes > 1 { claimant.nodes } else { guaranteed.unwrap_or(left) };
-            let grounds = Grounds::new(claimant.queue, queue, &load.with(shape, count), shape);
+            let grounds = EvictionRight::new(claimant.queue, queue, &load.with(shape, count), shape);
             if !state.queues.iter().any(|(name, other)| other.load.running > 0 && grounds.hold_against(name, other)) {
                 break;
             }
-            let want = Want { shape: *shape, grounds, ancestors: &state.ancestors(claimant.spec) };
+            let want = CapacityRequest { shape: *shape, grounds, ancestors: &state.ancestors(claimant.spec) };
             let found = self.search(claimant, &want, count as usize, all.is_empty());
             let is_complete = found.workers.len() == count as usize;
             all.push(found);
@@ -194,7 +195,7 @@ impl<'s> Planner<'s> {
     }
 
     /// `is_first`: the workers' rooms have changed since the last search, other than by that search.
-    fn search(&mut self, claimant: &Claimant, want: &Want, count: usize, is_first: bool) -> Found {
+    fn search(&mut self, claimant: &Claimant, want: &CapacityRequest, count: usize, is_first: bool) -> FoundCapacity {
         self.steps = self.steps.saturating_sub(self.workers.len());
         let is_eligible = |at: &usize| self.is_eligible(&self.workers[*at], claimant, want);
         let eligible: Vec<usize> = (0..self.workers.len()).filter(is_eligible).collect();
@@ -216,9 +217,9 @@ impl<'s> Planner<'s> {
     }
 
     /// Whether a claimant could run on a worker, and takes precedence over any job for which the worker is reserved.
-    fn is_eligible(&self, worker: &Worker, claimant: &Claimant, want: &Want) -> bool {
-        let is_open = |kept: &Kept| {
-            let standing = Standing { guaranteed: want.grounds.guaranteed, tier: want.grounds.tier };
+    fn is_eligible(&self, worker: &Worker, claimant: &Claimant, want: &CapacityRequest) -> bool {
+        let is_open = |kept: &ReservedCapacity| {
+            let standing = Precedence { guaranteed: want.grounds.guaranteed, tier: want.grounds.tier };
             kept.admits(claimant.ask)
                 || self.passes(&Contender { standing, ..self.contender(claimant.id, claimant.ask) }, &kept.held)
         };

@@ -25,12 +25,12 @@ use self::{
     choice::Choice,
     start::{Clock, Start},
 };
-use super::{Planner, lanes::Head, worker::Kept};
+use super::{Planner, lanes::Head, worker::ReservedCapacity};
 use crate::{limits, requirements::Requirements};
 
 /// A reservation as one plan sees it.
 #[derive(Debug)]
-pub(super) struct Held<'s> {
+pub(super) struct PlannedReservation<'s> {
     pub holder: Contender<'s>,
     pub choice: Choice,
     grown: Option<u32>,
@@ -41,7 +41,7 @@ pub(super) struct Held<'s> {
     matters: Cell<bool>,
 }
 
-impl Held<'_> {
+impl PlannedReservation<'_> {
     /// Whether the start is so near that tasks without a time limit are kept out.
     pub fn is_near(&self) -> bool {
         self.clock.is_near(&self.choice.start)
@@ -65,7 +65,7 @@ impl Held<'_> {
 #[derive(Debug, Default)]
 pub(super) struct Reserving<'s> {
     /// Of two with the same standing, the earlier has precedence.
-    pub held: Vec<Rc<Held<'s>>>,
+    pub held: Vec<Rc<PlannedReservation<'s>>>,
     /// The requirements of the jobs that this plan has left waiting for workers so far.
     pub passed: Vec<&'s Requirements>,
     /// By queue: the jobs for which this plan has found or sought a reservation.
@@ -95,7 +95,7 @@ impl<'s> Planner<'s> {
         self.steps = steps;
     }
 
-    fn renew(&mut self, stored: &Reservation) -> Option<Held<'s>> {
+    fn renew(&mut self, stored: &Reservation) -> Option<PlannedReservation<'s>> {
         let (id, job) = (stored.job_id, self.state.jobs.get(stored.job_id)?);
         let restarts = job.gang().is_some() && job.awaits_nodes();
         let head = self.head_of(id, stored.grown).filter(|head| self.open(head.bucket) && self.pending(head) > 0);
@@ -116,7 +116,15 @@ impl<'s> Planner<'s> {
             }
             _ => Choice::at(self.start_within_limits(&holder, stage, &clock)),
         };
-        Some(Held { holder, choice, grown: stored.grown, clock, stage, is_stored: true, matters: true.into() })
+        Some(PlannedReservation {
+            holder,
+            choice,
+            grown: stored.grown,
+            clock,
+            stage,
+            is_stored: true,
+            matters: true.into(),
+        })
     }
 
     /// The reservation of a job that has no room to choose from for the moment.
@@ -141,7 +149,7 @@ impl<'s> Planner<'s> {
             && self.position_of(id).is_none()
     }
 
-    pub(super) fn reservation_of(&self, job: u64) -> Option<&Rc<Held<'s>>> {
+    pub(super) fn reservation_of(&self, job: u64) -> Option<&Rc<PlannedReservation<'s>>> {
         self.reserving.held.iter().find(|held| held.holder.job == job)
     }
 
@@ -161,10 +169,11 @@ impl<'s> Planner<'s> {
         is_known == Some(true)
     }
 
-    fn begin(&mut self, holder: Contender<'s>, grown: Option<u32>) -> Option<Held<'s>> {
+    fn begin(&mut self, holder: Contender<'s>, grown: Option<u32>) -> Option<PlannedReservation<'s>> {
         let has_launch = holder.ask.nodes > 0 && self.launches().contains_key(&holder.job);
-        let is_earlier = |held: &&Rc<Held>| !has_launch && self.state.stands_before(held.holder.job, holder.job);
-        let earlier: Vec<Rc<Held>> = self.reserving.held.iter().filter(is_earlier).cloned().collect();
+        let is_earlier =
+            |held: &&Rc<PlannedReservation>| !has_launch && self.state.stands_before(held.holder.job, holder.job);
+        let earlier: Vec<Rc<PlannedReservation>> = self.reserving.held.iter().filter(is_earlier).cloned().collect();
         let tried = self.reserving.tried.get(holder.queue()).copied().unwrap_or_default();
         let ahead = self.reserving.held.iter().filter(|held| held.holder.standing >= holder.standing).count();
         if (tried.max(earlier.len()) >= limits::RESERVATIONS_OF_A_QUEUE && !has_launch) || ahead >= limits::RESERVATIONS
@@ -192,8 +201,9 @@ impl<'s> Planner<'s> {
             _ => Choice::at(self.start_within_limits(&holder, stage, &clock)),
         };
         let site = sites.iter().find(|site| choice.overlaps(site));
-        let is_rival =
-            |held: &Rc<Held>| held.choice.start.is_known() && site.is_some_and(|site| held.choice.overlaps(site));
+        let is_rival = |held: &Rc<PlannedReservation>| {
+            held.choice.start.is_known() && site.is_some_and(|site| held.choice.overlaps(site))
+        };
         if !clock.is_near(&choice.start) && earlier.iter().any(is_rival) {
             return None;
         }
@@ -202,7 +212,15 @@ impl<'s> Planner<'s> {
             |at: &usize| self.reserving.passed.iter().any(|ask| ask.shape_on(self.workers[*at].about).is_some());
         let is_first =
             holder.ask.nodes > 0 && stage == Stage::Workers && !choice.workers.iter().any(|(at, _)| is_wanted(at));
-        Some(Held { holder, choice, grown, clock, stage, is_stored: false, matters: (has_launch || is_first).into() })
+        Some(PlannedReservation {
+            holder,
+            choice,
+            grown,
+            clock,
+            stage,
+            is_stored: false,
+            matters: (has_launch || is_first).into(),
+        })
     }
 
     fn count_try(&mut self, holder: &Contender<'s>) {
@@ -218,7 +236,7 @@ impl<'s> Planner<'s> {
     }
 
     /// Releases what later jobs of the same queue have reserved on the workers of a new reservation.
-    fn overtake(&mut self, new: &Held<'s>) {
+    fn overtake(&mut self, new: &PlannedReservation<'s>) {
         let kept = new.choice.workers.iter().flat_map(|(at, _)| &self.workers[*at].kept);
         let is_later = |job: &u64| new.choice.start.is_known() && self.state.stands_before(new.holder.job, *job);
         for job in kept.map(|kept| kept.held.holder.job).filter(is_later).collect::<Vec<_>>() {
@@ -227,17 +245,17 @@ impl<'s> Planner<'s> {
         }
     }
 
-    fn hold(&mut self, held: Held<'s>) {
+    fn hold(&mut self, held: PlannedReservation<'s>) {
         let held = Rc::new(held);
         self.wake_at(held.choice.start.review_ms);
         for &(at, shape) in &held.choice.workers {
             let is_new = self.is_new_machine(&self.workers[at], &held);
-            self.workers[at].kept.push(Kept { held: held.clone(), shape, is_new });
+            self.workers[at].kept.push(ReservedCapacity { held: held.clone(), shape, is_new });
         }
         let expected = self.expected();
         for worker in self.workers[expected].iter_mut().filter(|worker| held.choice.keeps_places_of(&worker.about.pool))
         {
-            worker.kept.push(Kept { held: held.clone(), shape: worker.about.capacity, is_new: true });
+            worker.kept.push(ReservedCapacity { held: held.clone(), shape: worker.about.capacity, is_new: true });
         }
         self.reserving.held.push(held.clone());
         if held.choice.start.awaits_parent {

@@ -10,7 +10,7 @@ use std::{
 use proto::v1::Placement;
 
 use super::{
-    Tenure, Worker,
+    Worker, WorkerLifetime,
     packing::{FreeCapacity, Packing},
 };
 use crate::{requirements::Requirements, shape::Shape};
@@ -27,7 +27,7 @@ pub(super) struct Spread {
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Entry {
-    liking: usize,
+    preference_score: usize,
     /// Free share; negated when packing.
     share: f64,
     leases: usize,
@@ -38,7 +38,7 @@ impl Eq for Entry {}
 
 impl Ord for Entry {
     fn cmp(&self, other: &Self) -> Ordering {
-        let by_liking = self.liking.cmp(&other.liking).then(self.share.total_cmp(&other.share));
+        let by_liking = self.preference_score.cmp(&other.preference_score).then(self.share.total_cmp(&other.share));
         by_liking.then(other.leases.cmp(&self.leases)).then(other.worker.cmp(&self.worker))
     }
 }
@@ -51,7 +51,11 @@ impl PartialOrd for Entry {
 
 /// Machines of pools are filled one after the other, and last: so no more of them are started or kept than are needed.
 fn share(worker: &Worker, placement: Placement) -> f64 {
-    if worker.tenure != Tenure::Fixed || placement == Placement::Pack { -worker.share() } else { worker.share() }
+    if worker.tenure != WorkerLifetime::Fixed || placement == Placement::Pack {
+        -worker.share()
+    } else {
+        worker.share()
+    }
 }
 
 impl Spread {
@@ -62,12 +66,12 @@ impl Spread {
         });
         let (mut entries, mut rooms) = (Vec::new(), Vec::new());
         for (position, worker) in fitting {
-            let liking = ask.liking(worker.about);
-            if worker.tenure == Tenure::Pooled {
-                rooms.push(FreeCapacity::new(position, worker, shape, liking));
+            let preference_score = ask.preference_score(worker.about);
+            if worker.tenure == WorkerLifetime::Pooled {
+                rooms.push(FreeCapacity::new(position, worker, shape, preference_score));
             } else {
                 entries.push(Entry {
-                    liking,
+                    preference_score,
                     share: share(worker, placement),
                     leases: worker.leases,
                     worker: position,
@@ -80,13 +84,13 @@ impl Spread {
     /// A spread over the sessions that hold inputs, in which a worker is liked for how much it holds. A job's own preferences
     /// weigh more: a holder that meets fewer of them than the best worker with room is left out.
     pub fn of_holders(&self, workers: &[Worker], ask: &Requirements, held_mib: &BTreeMap<u64, u32>) -> Self {
-        let best = self.heap.peek().map(|top| top.liking).max(self.machines.liking());
+        let best = self.heap.peek().map(|top| top.preference_score).max(self.machines.preference_score());
         let entry = |(session, mib): (&u64, &u32)| {
             let position = workers.binary_search_by_key(session, |worker| worker.session).ok()?;
             let worker = &workers[position];
-            let suits = ask.unmet(worker.about).is_none() && ask.liking(worker.about) >= best?;
+            let suits = ask.unmet(worker.about).is_none() && ask.preference_score(worker.about) >= best?;
             let share = share(worker, self.placement);
-            suits.then_some(Entry { liking: *mib as usize, share, leases: worker.leases, worker: position })
+            suits.then_some(Entry { preference_score: *mib as usize, share, leases: worker.leases, worker: position })
         };
         Self { heap: held_mib.iter().filter_map(entry).collect(), machines: Packing::new(Vec::new()), ..*self }
     }
@@ -102,7 +106,7 @@ impl Spread {
 
     /// Whether the shape fits no worker any more.
     pub fn is_empty(&self) -> bool {
-        self.heap.is_empty() && self.machines.liking().is_none()
+        self.heap.is_empty() && self.machines.preference_score().is_none()
     }
 
     /// Takes room for `wanted` tasks, as far as there is any: (worker, how many), by worker.
@@ -152,9 +156,11 @@ impl Spread {
 
     /// The machine of a pool that is next, unless another worker comes before all of them.
     fn next_machine(&mut self, workers: &[Worker], tasks: usize) -> Option<FreeCapacity> {
-        let liking = self.machines.liking()?;
-        let is_before =
-            |top: &Entry| top.liking > liking || (top.liking == liking && workers[top.worker].tenure == Tenure::Fixed);
+        let preference_score = self.machines.preference_score()?;
+        let is_before = |top: &Entry| {
+            top.preference_score > preference_score
+                || (top.preference_score == preference_score && workers[top.worker].tenure == WorkerLifetime::Fixed)
+        };
         if self.heap.peek().is_some_and(is_before) { None } else { self.machines.pop(tasks as u64) }
     }
 
@@ -167,7 +173,7 @@ impl Spread {
         (ask, shape): (&Requirements, &Shape),
         wanted: usize,
     ) -> usize {
-        let is_current = room == FreeCapacity::new(room.worker, worker, shape, room.liking);
+        let is_current = room == FreeCapacity::new(room.worker, worker, shape, room.preference_score);
         let mut taken = 0;
         while is_current && taken < wanted && worker.fits(ask, shape) {
             worker.free = worker.free.less(shape);
@@ -175,7 +181,7 @@ impl Spread {
             taken += 1;
         }
         if worker.fits(ask, shape) {
-            self.machines.push(FreeCapacity::new(room.worker, worker, shape, room.liking));
+            self.machines.push(FreeCapacity::new(room.worker, worker, shape, room.preference_score));
         }
         taken
     }

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use super::reservations::Held;
+use super::reservations::PlannedReservation;
 use crate::{
     requirements::Requirements,
     session::{Session, WorkerDescriptor},
@@ -18,16 +18,16 @@ pub(super) struct Worker<'s> {
     pub ahead: usize,
     pub sated: bool,
     pub leases: usize,
-    pub tenure: Tenure,
+    pub tenure: WorkerLifetime,
     /// The job of the worker's last grant in this plan; 0: none.
     pub granted: u64,
     /// The reservations on this worker, oldest first.
-    pub kept: Vec<Kept<'s>>,
+    pub kept: Vec<ReservedCapacity<'s>>,
 }
 
 /// Whether a worker comes and goes with the work. Tasks take the kinds in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Tenure {
+pub(super) enum WorkerLifetime {
     /// A worker outside of pools.
     Fixed,
     /// A machine of a pool, which goes when it has nothing to do.
@@ -36,16 +36,16 @@ pub(super) enum Tenure {
     Expected,
 }
 
-/// Room kept on a worker.
+/// Capacity that is reserved on a worker.
 #[derive(Debug, Clone)]
-pub(super) struct Kept<'s> {
-    pub held: Rc<Held<'s>>,
+pub(super) struct ReservedCapacity<'s> {
+    pub held: Rc<PlannedReservation<'s>>,
     pub shape: Shape,
     /// The machine was or would be started for other work, which it takes even without a time limit.
     pub is_new: bool,
 }
 
-impl Kept<'_> {
+impl ReservedCapacity<'_> {
     /// Whether any job with these requirements may use the room for now.
     pub fn admits(&self, ask: &Requirements) -> bool {
         self.held.backfills(ask) || (self.is_new && ask.time_limit_ms == 0)
@@ -62,7 +62,7 @@ impl<'s> Worker<'s> {
             ahead: 0,
             sated: false,
             leases: 0,
-            tenure: Tenure::Fixed,
+            tenure: WorkerLifetime::Fixed,
             granted: 0,
             kept: Vec::new(),
         }
@@ -94,7 +94,12 @@ impl<'s> Worker<'s> {
     }
 
     /// The first reservation that keeps a task out: the task doesn't fit beside it, pass it or backfill it.
-    pub fn barrier(&self, ask: &Requirements, shape: &Shape, passes: impl Fn(&Held) -> bool) -> Option<&Held<'s>> {
+    pub fn barrier(
+        &self,
+        ask: &Requirements,
+        shape: &Shape,
+        passes: impl Fn(&PlannedReservation) -> bool,
+    ) -> Option<&PlannedReservation<'s>> {
         let mut wanted =
             self.kept.iter().filter(|kept| !shape.fits(&self.free.less(&kept.shape)) && !passes(&kept.held));
         // All are contested, and so stored: `explain` must know the one behind the first too.

@@ -6,7 +6,7 @@ use proto::v1::{QueuePreemption, QueueSettings};
 use crate::{Rejection, limits, queue::take};
 
 /// The doubling of an attempt's protection ends here: an hour.
-const LONGEST_DOUBLED_MS: u64 = 3_600_000;
+const MAX_DOUBLED_MS: u64 = 3_600_000;
 
 /// A queue's part in preemption. [`QueuePreemption`] describes the fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,7 +40,7 @@ impl Policy {
     /// The time for which an attempt is safe, from its grant, if its task was evicted `evictions` times before.
     pub fn protection_ms(&self, evictions: u16) -> u64 {
         let doubled = self.min_run_ms.saturating_mul(1 << evictions.min(32));
-        doubled.min(LONGEST_DOUBLED_MS).max(self.min_run_ms)
+        doubled.min(MAX_DOUBLED_MS).max(self.min_run_ms)
     }
 }
 

@@ -50,9 +50,9 @@ impl<'s> Victim<'s> {
 
 /// The load that preemptible queues keep once the attempts that are being evicted have stopped.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Staying<'s>(BTreeMap<&'s str, Load>);
+pub(crate) struct RemainingLoad<'s>(BTreeMap<&'s str, Load>);
 
-impl<'s> Staying<'s> {
+impl<'s> RemainingLoad<'s> {
     /// Looks at every lease if a preemptible queue has a guarantee, and otherwise at none.
     pub fn of(state: &'s State) -> Self {
         let guarded =

@@ -14,7 +14,7 @@ use proto::{
 };
 
 use super::{
-    Malformed,
+    SnapshotError,
     history::{NOBODY, read_history},
     records::{add_chunk, hash_of, read_chunk, read_job, read_published, read_record, read_terms},
 };
@@ -28,10 +28,10 @@ use crate::{
     preemption::Losses,
     queue::{Load, Queue},
     quotas::Quotas,
-    requests::{Answer, Note, Stored},
+    requests::{CompactOutcome, Note, Stored},
     requirements::Requirements,
     reservations::QueueReservation,
-    session::{Evidence, Health, Holds, Row, Session, WorkerDescriptor},
+    session::{Evidence, Health, Row, Session, SessionHoldings, WorkerDescriptor},
     shape::Shape,
     streams::{self, Run, Stream},
     usage::Usage,
@@ -39,7 +39,7 @@ use crate::{
 
 impl State {
     /// The state that [`Self::encode`] wrote.
-    pub fn decode(pieces: impl IntoIterator<Item = Bytes>) -> Result<Self, Malformed> {
+    pub fn decode(pieces: impl IntoIterator<Item = Bytes>) -> Result<Self, SnapshotError> {
         let mut reader = Reader {
             state: Self::new(),
             jobs: Vec::new(),
@@ -51,15 +51,15 @@ impl State {
         };
         for bytes in pieces {
             if reader.ended {
-                return Err(Malformed("something stands behind its end"));
+                return Err(SnapshotError("something stands behind its end"));
             }
             let length = bytes.len();
-            let piece = StatePiece::decode(bytes).map_err(|_| Malformed("a piece isn't a message"))?;
+            let piece = StatePiece::decode(bytes).map_err(|_| SnapshotError("a piece isn't a message"))?;
             // The decoder drops fields that it doesn't know.
             if piece.encoded_len() != length {
-                return Err(Malformed("a field that this release doesn't know"));
+                return Err(SnapshotError("a field that this release doesn't know"));
             }
-            reader.read(piece.piece.ok_or(Malformed("an empty piece"))?)?;
+            reader.read(piece.piece.ok_or(SnapshotError("an empty piece"))?)?;
         }
         reader.finish()
     }
@@ -80,9 +80,9 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    fn read(&mut self, piece: Piece) -> Result<(), Malformed> {
+    fn read(&mut self, piece: Piece) -> Result<(), SnapshotError> {
         if self.header == matches!(piece, Piece::Header(_)) {
-            return Err(Malformed("the header isn't the first piece"));
+            return Err(SnapshotError("the header isn't the first piece"));
         }
         match piece {
             Piece::Header(header) => self.header(header),
@@ -112,29 +112,29 @@ impl Reader {
             Piece::End(end) => {
                 self.ended = true;
                 self.skip_gone();
-                if end.jobs + 1 == self.next_id { Ok(()) } else { Err(Malformed("jobs are missing")) }
+                if end.jobs + 1 == self.next_id { Ok(()) } else { Err(SnapshotError("jobs are missing")) }
             }
         }
     }
 
-    fn header(&mut self, header: StateHeader) -> Result<(), Malformed> {
+    fn header(&mut self, header: StateHeader) -> Result<(), SnapshotError> {
         if !(OLDEST_RULES..=NEWEST_RULES).contains(&header.rules_version) {
-            return Err(Malformed("written by a release with other rules"));
+            return Err(SnapshotError("written by a release with other rules"));
         }
         self.header = true;
         let state = &mut self.state;
         state.rules = header.rules_version;
         state.requests.by_owner = state.has(Feature::OwnerShares);
         if header.history.is_some() != (state.has(Feature::History)) {
-            return Err(Malformed("a history doesn't go with these rules"));
+            return Err(SnapshotError("a history doesn't go with these rules"));
         }
         state.history = header.history.map(read_history).transpose()?.unwrap_or_default();
         if header.voter_memory_bytes > 0 && !state.has(Feature::MemoryLimit) {
-            return Err(Malformed("a memory limit doesn't go with these rules"));
+            return Err(SnapshotError("a memory limit doesn't go with these rules"));
         }
         state.voter_memory_bytes = header.voter_memory_bytes;
         if header.access.is_some() != (state.has(Feature::AccessControl)) {
-            return Err(Malformed("what it says of access doesn't go with these rules"));
+            return Err(SnapshotError("what it says of access doesn't go with these rules"));
         }
         state.access = header.access.map(Access::read).transpose()?.unwrap_or_default();
         state.indexes.newest = header.removed_newest.into_iter().collect();
@@ -194,7 +194,7 @@ impl Reader {
         Ok(())
     }
 
-    fn sessions(&mut self, sessions: StateSessions) -> Result<(), Malformed> {
+    fn sessions(&mut self, sessions: StateSessions) -> Result<(), SnapshotError> {
         for worker in sessions.workers {
             self.state.session_workers.push_back(worker.into());
         }
@@ -202,7 +202,7 @@ impl Reader {
             let state_sessions::Session { id, capacity, draining, .. } = &session;
             let position = usize::try_from(*id).ok().and_then(|id| id.checked_sub(1));
             let worker = position.and_then(|position| self.state.session_workers.get(position)).cloned();
-            let worker = worker.ok_or(Malformed("a session without a worker"))?;
+            let worker = worker.ok_or(SnapshotError("a session without a worker"))?;
             let about = WorkerDescriptor {
                 worker: worker.clone(),
                 pool: session.pool.clone(),
@@ -236,7 +236,7 @@ impl Reader {
                     evidence: session.evidence.as_ref().map(Evidence::decode).unwrap_or_default(),
                 },
                 claims: session.claims.iter().map(Into::into).collect(),
-                holds: Holds::default(),
+                holds: SessionHoldings::default(),
             };
             if read.health.evidence.review_ms > 0 {
                 self.state.indexes.quarantines.insert((read.health.evidence.review_ms, *id));
@@ -247,50 +247,53 @@ impl Reader {
         Ok(())
     }
 
-    fn requests(&mut self, requests: StateRequests) -> Result<(), Malformed> {
+    fn requests(&mut self, requests: StateRequests) -> Result<(), SnapshotError> {
         let mut owner = String::new();
         for stored in requests.requests {
             if !stored.owner.is_empty() {
                 owner.clone_from(&stored.owner);
             }
-            let answer = match stored.answer.ok_or(Malformed("a request without an answer"))? {
-                StoredAnswer::Jobs(jobs) => Answer::Jobs { first: jobs.first, count: jobs.count },
-                StoredAnswer::Cancelled(cancelled) => Answer::Cancelled {
+            let answer = match stored.answer.ok_or(SnapshotError("a request without an answer"))? {
+                StoredAnswer::Jobs(jobs) => CompactOutcome::Jobs { first: jobs.first, count: jobs.count },
+                StoredAnswer::Cancelled(cancelled) => CompactOutcome::Cancelled {
                     job: cancelled.job,
                     count: cancelled.count,
-                    note: Note::from_code(cancelled.note).ok_or(Malformed("an unknown note"))?,
+                    note: Note::from_code(cancelled.note).ok_or(SnapshotError("an unknown note"))?,
                 },
-                StoredAnswer::Job(job) => Answer::Job(job),
-                StoredAnswer::Worker(name) => Answer::Worker(name.into()),
-                StoredAnswer::Queue(name) => Answer::Queue(name.into()),
-                StoredAnswer::License(name) => Answer::License(name.into()),
-                StoredAnswer::HalfLifeMs(half_life_ms) => Answer::FairShare(half_life_ms),
-                StoredAnswer::History(_) => Answer::History,
-                StoredAnswer::Token(id) => Answer::Token(id.into()),
-                StoredAnswer::Role(binding) => Answer::Role(Box::new(binding)),
-                StoredAnswer::Pool(name) => Answer::Pool(name.into()),
-                StoredAnswer::Schedule(schedule) => Answer::Schedule { id: schedule.id, run: schedule.run },
-                StoredAnswer::Secret(grant) => Answer::Secret(Box::new(grant)),
-                StoredAnswer::Revocation(subject) => Answer::Revocation(subject.into()),
+                StoredAnswer::Job(job) => CompactOutcome::Job(job),
+                StoredAnswer::Worker(name) => CompactOutcome::Worker(name.into()),
+                StoredAnswer::Queue(name) => CompactOutcome::Queue(name.into()),
+                StoredAnswer::License(name) => CompactOutcome::License(name.into()),
+                StoredAnswer::HalfLifeMs(half_life_ms) => CompactOutcome::FairShare(half_life_ms),
+                StoredAnswer::History(_) => CompactOutcome::History,
+                StoredAnswer::Token(id) => CompactOutcome::Token(id.into()),
+                StoredAnswer::Role(binding) => CompactOutcome::Role(Box::new(binding)),
+                StoredAnswer::Pool(name) => CompactOutcome::Pool(name.into()),
+                StoredAnswer::Schedule(schedule) => CompactOutcome::Schedule { id: schedule.id, run: schedule.run },
+                StoredAnswer::Secret(grant) => CompactOutcome::Secret(Box::new(grant)),
+                StoredAnswer::Revocation(subject) => CompactOutcome::Revocation(subject.into()),
             };
-            let short = |bytes: &Bytes| <[u8; 16]>::try_from(&bytes[..]).map_err(|_| Malformed("a key isn't 16 bytes"));
+            let short =
+                |bytes: &Bytes| <[u8; 16]>::try_from(&bytes[..]).map_err(|_| SnapshotError("a key isn't 16 bytes"));
             let (key, payload) = (short(&stored.key)?, short(&stored.payload)?);
             self.state.requests.put(&owner, stored.minute, key, Stored { payload, answer });
         }
         Ok(())
     }
 
-    fn streams(&mut self, streams: StateStreams) -> Result<(), Malformed> {
+    fn streams(&mut self, streams: StateStreams) -> Result<(), SnapshotError> {
         for stored in streams.streams {
-            let key = <[u8; 16]>::try_from(&stored.key[..]).map_err(|_| Malformed("a key isn't 16 bytes"))?;
+            let key = <[u8; 16]>::try_from(&stored.key[..]).map_err(|_| SnapshotError("a key isn't 16 bytes"))?;
             let answers = stored.answers.into_iter().map(|run| {
-                let answer = match run.answer.ok_or(Malformed("a run without an answer"))? {
-                    state_streams::answer::Answer::FirstJob(job) => streams::Answer::Jobs(job),
-                    state_streams::answer::Answer::Refusal(refusal) => streams::Answer::Refused(Arc::new(refusal)),
+                let answer = match run.answer.ok_or(SnapshotError("a run without an answer"))? {
+                    state_streams::answer::Answer::FirstJob(job) => streams::StreamAnswer::Jobs(job),
+                    state_streams::answer::Answer::Refusal(refusal) => {
+                        streams::StreamAnswer::Refused(Arc::new(refusal))
+                    }
                 };
                 Ok(Run { first: run.first, count: run.count, answer })
             });
-            let answers = answers.collect::<Result<_, Malformed>>()?;
+            let answers = answers.collect::<Result<_, SnapshotError>>()?;
             self.state.streams.order.insert((stored.minute, key));
             let owner: Arc<str> = self.state.indexes.owner(&stored.owner);
             self.state.indexes.owners.add(&owner, ONE_STREAM);
@@ -300,11 +303,11 @@ impl Reader {
         Ok(())
     }
 
-    fn jobs(&mut self, piece: StateJobs) -> Result<(), Malformed> {
+    fn jobs(&mut self, piece: StateJobs) -> Result<(), SnapshotError> {
         let terms: Vec<Arc<JobSettings>> =
-            piece.terms.into_iter().map(|terms| self.terms(terms)).collect::<Result<_, Malformed>>()?;
+            piece.terms.into_iter().map(|terms| self.terms(terms)).collect::<Result<_, SnapshotError>>()?;
         for job in piece.jobs {
-            let terms = terms.get(job.terms as usize).ok_or(Malformed("a job without terms"))?.clone();
+            let terms = terms.get(job.terms as usize).ok_or(SnapshotError("a job without terms"))?.clone();
             self.skip_gone();
             self.jobs.push((self.next_id, Box::new(read_job(job, terms)?)));
             self.next_id += 1;
@@ -312,7 +315,7 @@ impl Reader {
         Ok(())
     }
 
-    fn terms(&mut self, terms: JobTerms) -> Result<Arc<JobSettings>, Malformed> {
+    fn terms(&mut self, terms: JobTerms) -> Result<Arc<JobSettings>, SnapshotError> {
         // The queue of a job that has ended may be gone.
         let queue = self.state.queues.get_key_value(terms.queue.as_str());
         let queue = queue.map_or_else(|| terms.queue.as_str().into(), |(name, _)| name.clone());
@@ -324,16 +327,16 @@ impl Reader {
         Ok(self.state.indexes.intern(JobSettings { owner, queue, ask, ..read }))
     }
 
-    fn tasks(&mut self, piece: StateTasks) -> Result<(), Malformed> {
+    fn tasks(&mut self, piece: StateTasks) -> Result<(), SnapshotError> {
         let position = self.jobs.binary_search_by_key(&piece.job, |(id, _)| *id);
-        let (_, job) = &mut self.jobs[position.map_err(|_| Malformed("tasks without a job"))?];
+        let (_, job) = &mut self.jobs[position.map_err(|_| SnapshotError("tasks without a job"))?];
         let count = job.tasks.count();
         for chunk in piece.chunks {
             add_chunk(&mut job.tasks, chunk.number, Arc::new(read_chunk(chunk)?))?;
         }
         for record in piece.records {
             if record.ordinal >= count {
-                return Err(Malformed("a record of no task"));
+                return Err(SnapshotError("a record of no task"));
             }
             job.records.insert(record.ordinal, read_record(record)?);
         }
@@ -348,9 +351,9 @@ impl Reader {
     }
 
     /// Rebuilds all derived data.
-    fn finish(mut self) -> Result<State, Malformed> {
+    fn finish(mut self) -> Result<State, SnapshotError> {
         if !self.ended {
-            return Err(Malformed("its end is missing"));
+            return Err(SnapshotError("its end is missing"));
         }
         let State { jobs, sessions, queues, blobs, licenses, indexes, delays, .. } = &mut self.state;
         let mut gone = self.gone.into_iter().peekable();
@@ -364,7 +367,7 @@ impl Reader {
             indexes.add_job(id, &job);
             for hash in job.extra.as_deref().map_or(&[][..], |extra| &extra.blobs) {
                 if !blobs.stored.contains_key(hash) {
-                    return Err(Malformed("a job without its blob"));
+                    return Err(SnapshotError("a job without its blob"));
                 }
                 blobs.take_up(hash);
             }
@@ -375,7 +378,7 @@ impl Reader {
                 let queued = u64::from(job.counts.queued());
                 queue.count(&job.terms.owner, |load| load.queued += queued);
             } else if !job.ended() {
-                return Err(Malformed("a job without a queue"));
+                return Err(SnapshotError("a job without a queue"));
             }
             let (ready, open) = (job.ready(), !job.ended());
             indexes.set_ready(id, &mut job, ready);
@@ -413,10 +416,10 @@ fn hold(
     queue: &mut Queue,
     sessions: &mut OrdMap<u64, Session>,
     licenses: &mut Licenses,
-) -> Result<(), Malformed> {
+) -> Result<(), SnapshotError> {
     match &record.phase {
         Phase::Leased(lease) => {
-            let session = sessions.get_mut(&lease.session).ok_or(Malformed("a lease without a session"))?;
+            let session = sessions.get_mut(&lease.session).ok_or(SnapshotError("a lease without a session"))?;
             let shape = lease.shape(job.terms.shape());
             licenses.take(&job.terms.ask.licenses);
             session.holds.leases.insert((id, ordinal));
@@ -429,7 +432,7 @@ fn hold(
         }
         Phase::Publishing(publication) => {
             if let Some((session, _)) = publication.assigned {
-                let session = sessions.get_mut(&session).ok_or(Malformed("a publication without a session"))?;
+                let session = sessions.get_mut(&session).ok_or(SnapshotError("a publication without a session"))?;
                 session.holds.publications.insert((id, ordinal));
             }
         }

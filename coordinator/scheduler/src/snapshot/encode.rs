@@ -13,16 +13,16 @@ use proto::internal::{
 use super::{PIECE_BYTES, fact_bytes};
 use crate::{
     Feature, GangReservation, State,
-    job::{Chunk, Extra, Gang, Job, JobSettings, Phase, Published, Record},
+    job::{Chunk, Gang, Job, JobSettings, Phase, Published, RareFields, Record},
     licenses::License,
     pools,
-    requests::{Answer, Key},
+    requests::{CompactOutcome, Key},
     session::Row,
     streams::{self, Run, Stream},
 };
 
 /// The number of small records in a piece.
-const RECORDS_IN_A_PIECE: usize = 4_096;
+const RECORDS_PER_PIECE: usize = 4_096;
 
 impl State {
     /// The pieces of a snapshot, in order, about 1 MiB each.
@@ -133,9 +133,9 @@ impl State {
                 claims: session.claims.iter().map(Into::into).collect(),
             })
             .collect();
-        let workers = pages(workers, RECORDS_IN_A_PIECE).map(|workers| StateSessions { workers, sessions: Vec::new() });
+        let workers = pages(workers, RECORDS_PER_PIECE).map(|workers| StateSessions { workers, sessions: Vec::new() });
         let sessions =
-            pages(sessions, RECORDS_IN_A_PIECE).map(|sessions| StateSessions { workers: Vec::new(), sessions });
+            pages(sessions, RECORDS_PER_PIECE).map(|sessions| StateSessions { workers: Vec::new(), sessions });
         workers.chain(sessions).map(Piece::Sessions)
     }
 
@@ -147,7 +147,7 @@ impl State {
             let mut named: &str = "";
             let requests: Vec<_> = order
                 .by_ref()
-                .take(4 * RECORDS_IN_A_PIECE)
+                .take(4 * RECORDS_PER_PIECE)
                 .filter_map(|(owner, minute, key)| {
                     let stored = self.requests.answers.get(key)?;
                     Some(state_requests::Stored {
@@ -202,25 +202,25 @@ fn pages<T>(items: Vec<T>, size: usize) -> impl Iterator<Item = Vec<T>> {
     })
 }
 
-fn answer_of(answer: &Answer) -> state_requests::stored::Answer {
+fn answer_of(answer: &CompactOutcome) -> state_requests::stored::Answer {
     use state_requests::stored::Answer as Out;
     match answer {
-        Answer::Jobs { first, count } => Out::Jobs(state_requests::Jobs { first: *first, count: *count }),
-        Answer::Cancelled { job, count, note } => {
+        CompactOutcome::Jobs { first, count } => Out::Jobs(state_requests::Jobs { first: *first, count: *count }),
+        CompactOutcome::Cancelled { job, count, note } => {
             Out::Cancelled(state_requests::Cancelled { job: *job, count: *count, note: *note as u32 })
         }
-        Answer::Job(job) => Out::Job(*job),
-        Answer::Worker(name) => Out::Worker(name.to_string()),
-        Answer::Queue(name) => Out::Queue(name.to_string()),
-        Answer::License(name) => Out::License(name.to_string()),
-        Answer::FairShare(half_life_ms) => Out::HalfLifeMs(*half_life_ms),
-        Answer::History => Out::History(true),
-        Answer::Token(id) => Out::Token(id.to_string()),
-        Answer::Role(binding) => Out::Role(binding.as_ref().clone()),
-        Answer::Pool(name) => Out::Pool(name.to_string()),
-        Answer::Schedule { id, run } => Out::Schedule(state_requests::ScheduleAnswer { id: *id, run: *run }),
-        Answer::Secret(grant) => Out::Secret(grant.as_ref().clone()),
-        Answer::Revocation(subject) => Out::Revocation(subject.to_string()),
+        CompactOutcome::Job(job) => Out::Job(*job),
+        CompactOutcome::Worker(name) => Out::Worker(name.to_string()),
+        CompactOutcome::Queue(name) => Out::Queue(name.to_string()),
+        CompactOutcome::License(name) => Out::License(name.to_string()),
+        CompactOutcome::FairShare(half_life_ms) => Out::HalfLifeMs(*half_life_ms),
+        CompactOutcome::History => Out::History(true),
+        CompactOutcome::Token(id) => Out::Token(id.to_string()),
+        CompactOutcome::Role(binding) => Out::Role(binding.as_ref().clone()),
+        CompactOutcome::Pool(name) => Out::Pool(name.to_string()),
+        CompactOutcome::Schedule { id, run } => Out::Schedule(state_requests::ScheduleAnswer { id: *id, run: *run }),
+        CompactOutcome::Secret(grant) => Out::Secret(grant.as_ref().clone()),
+        CompactOutcome::Revocation(subject) => Out::Revocation(subject.to_string()),
     }
 }
 
@@ -229,8 +229,8 @@ fn stream_of(key: &Key, stream: &Stream) -> state_streams::Stream {
         first: run.first,
         count: run.count,
         answer: Some(match &run.answer {
-            streams::Answer::Jobs(job) => state_streams::answer::Answer::FirstJob(*job),
-            streams::Answer::Refused(refusal) => state_streams::answer::Answer::Refusal(refusal.as_ref().clone()),
+            streams::StreamAnswer::Jobs(job) => state_streams::answer::Answer::FirstJob(*job),
+            streams::StreamAnswer::Refused(refusal) => state_streams::answer::Answer::Refusal(refusal.as_ref().clone()),
         }),
     };
     state_streams::Stream {
@@ -300,7 +300,7 @@ pub(crate) fn job_of(job: &Job, terms: u32) -> state_jobs::Job {
     }
 }
 
-fn extra_of(extra: &Extra) -> state_jobs::Extra {
+fn extra_of(extra: &RareFields) -> state_jobs::Extra {
     let groups = extra.failures.groups.iter();
     state_jobs::Extra {
         ranges: extra.ranges.as_ref().map_or_else(Vec::new, |array| array.ranges().to_vec()),

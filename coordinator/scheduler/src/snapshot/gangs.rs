@@ -8,7 +8,7 @@ use proto::{
     v1::Cause,
 };
 
-use super::{Malformed, fact_bytes, fact_from};
+use super::{SnapshotError, fact_bytes, fact_from};
 use crate::{
     GangReservation,
     job::{Gang, NodeEnd},
@@ -42,9 +42,9 @@ impl NodeEnd {
         }
     }
 
-    pub(super) fn decode(end: &state_tasks::NodeEnd) -> Result<Arc<Self>, Malformed> {
+    pub(super) fn decode(end: &state_tasks::NodeEnd) -> Result<Arc<Self>, SnapshotError> {
         Ok(Arc::new(Self {
-            fact: fact_from(&end.fact).ok_or(Malformed("a fact that can't be read"))?,
+            fact: fact_from(&end.fact).ok_or(SnapshotError("a fact that can't be read"))?,
             killed: if_set(end.kill_cause()),
             retryable: end.retryable,
             // A slice would keep its whole piece in memory.

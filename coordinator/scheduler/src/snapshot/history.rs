@@ -7,15 +7,15 @@ use proto::{
     v1::JobState,
 };
 
-use super::{Malformed, decode::Reader, records::hash_of};
+use super::{SnapshotError, decode::Reader, records::hash_of};
 use crate::{
     State,
-    history::{Cut, History, Next, Part, Segment},
+    history::{Cut, History, NextPart, Part, Segment},
     job::Tombstone,
 };
 
 /// The number of small records in a piece.
-const RECORDS_IN_A_PIECE: usize = 16_384;
+const RECORDS_PER_PIECE: usize = 16_384;
 
 /// The marker for skipped ids, which no job ever had.
 pub(super) const NOBODY: Tombstone =
@@ -30,8 +30,8 @@ impl History {
         };
         let part = |part: Part| {
             let (outputs, from) = match part.next {
-                Next::Chunk(from) => (false, from),
-                Next::Output(from) => (true, from),
+                NextPart::Chunk(from) => (false, from),
+                NextPart::Output(from) => (true, from),
             };
             state_header::Part { job_id: part.job, first_segment: part.first_segment, outputs, from }
         };
@@ -46,21 +46,21 @@ impl History {
 }
 
 /// The header of a history; its segments follow.
-pub(super) fn read_history(header: state_header::History) -> Result<History, Malformed> {
+pub(super) fn read_history(header: state_header::History) -> Result<History, SnapshotError> {
     let cut = |cut: state_header::Cut| {
         let good = cut.first_segment > 0 && cut.segments > 0;
         let read = Cut { first_segment: cut.first_segment, segments: cut.segments };
-        if good { Ok((cut.job_id, read)) } else { Err(Malformed("a job in no segment")) }
+        if good { Ok((cut.job_id, read)) } else { Err(SnapshotError("a job in no segment")) }
     };
     Ok(History {
         keep_ms: header.keep_ms,
         keep_jobs: header.keep_jobs,
         settled: header.settled,
-        cuts: header.cuts.into_iter().map(cut).collect::<Result<OrdMap<_, _>, Malformed>>()?,
+        cuts: header.cuts.into_iter().map(cut).collect::<Result<OrdMap<_, _>, SnapshotError>>()?,
         part: header.part.map(|part| Part {
             job: part.job_id,
             first_segment: part.first_segment,
-            next: if part.outputs { Next::Output(part.from) } else { Next::Chunk(part.from) },
+            next: if part.outputs { NextPart::Output(part.from) } else { NextPart::Chunk(part.from) },
         }),
         ..History::default()
     })
@@ -72,7 +72,7 @@ impl State {
         std::iter::from_fn(move || {
             let segments: Vec<_> = segments
                 .by_ref()
-                .take(RECORDS_IN_A_PIECE)
+                .take(RECORDS_PER_PIECE)
                 .map(|segment| state_segments::Segment {
                     index: segment.index,
                     bytes: segment.bytes,
@@ -95,7 +95,7 @@ impl State {
         std::iter::from_fn(move || {
             let runs: Vec<_> = runs
                 .by_ref()
-                .take(RECORDS_IN_A_PIECE)
+                .take(RECORDS_PER_PIECE)
                 .map(|(first, count, gone)| state_gone::Run {
                     first,
                     count,
@@ -111,7 +111,7 @@ impl State {
 }
 
 impl Reader {
-    pub(super) fn segments(&mut self, piece: StateSegments) -> Result<(), Malformed> {
+    pub(super) fn segments(&mut self, piece: StateSegments) -> Result<(), SnapshotError> {
         for segment in piece.segments {
             let checksum = hash_of(&segment.checksum)?;
             let read = Segment { index: segment.index, bytes: segment.bytes, checksum, jobs: segment.jobs };
@@ -120,7 +120,7 @@ impl Reader {
         Ok(())
     }
 
-    pub(super) fn gone(&mut self, piece: StateGone) -> Result<(), Malformed> {
+    pub(super) fn gone(&mut self, piece: StateGone) -> Result<(), SnapshotError> {
         for run in piece.runs {
             let state = JobState::try_from(run.state).unwrap_or_default();
             let ended = [JobState::Succeeded, JobState::Failed, JobState::Cancelled, JobState::Skipped];
@@ -132,7 +132,7 @@ impl Reader {
             let placed = if run.first_segment == 0 { gone.is_removed() } else { known };
             let possible = gone == NOBODY || (ended.contains(&state) && placed);
             if !possible || run.first < behind || run.count == 0 {
-                return Err(Malformed("jobs that can't have left"));
+                return Err(SnapshotError("jobs that can't have left"));
             }
             self.gone.push((run.first, run.count, gone));
         }

@@ -9,32 +9,32 @@ use proto::{
     v1::{Cause, DependencyCondition},
 };
 
-use super::{Malformed, fact_from};
+use super::{SnapshotError, fact_from};
 use crate::{
     blobs::Hash,
     job::{
-        Array, Asked, AttemptRecords, Chunk, Counts, Edge, Extra, Failures, Gang, Group, Indexed, Job, JobSettings,
-        Kill, Lease, NodeEnd, Phase, Publication, Published, Record, Runs, TaskPhase, Tasks, Text,
+        Array, AttemptRecords, Chunk, Counts, Edge, Failures, Gang, Group, HasJobTerms, Indexed, Job, JobSettings,
+        Kill, Lease, NodeEnd, Phase, Publication, Published, RareFields, Record, Runs, TaskPhase, Tasks, Text,
     },
     preemption::Losses,
     shape::Shape,
 };
 
 /// Decodes a job's terms, without interning them.
-pub(crate) fn read_terms(terms: &JobTerms) -> Result<JobSettings, Malformed> {
+pub(crate) fn read_terms(terms: &JobTerms) -> Result<JobSettings, SnapshotError> {
     if terms.resources.is_none() {
-        return Err(Malformed("a job without resources"));
+        return Err(SnapshotError("a job without resources"));
     }
     Ok(terms.terms(terms.owner.as_str().into(), terms.queue.as_str().into(), Arc::new(terms.ask())))
 }
 
 /// Decodes a task's published outputs, with its ordinal.
-pub(crate) fn read_published(output: state_tasks::Published) -> Result<(u32, Published), Malformed> {
-    let manifest = output.manifest.ok_or(Malformed("outputs without a manifest"))?;
+pub(crate) fn read_published(output: state_tasks::Published) -> Result<(u32, Published), SnapshotError> {
+    let manifest = output.manifest.ok_or(SnapshotError("outputs without a manifest"))?;
     Ok((output.ordinal, Published { attempt: output.attempt, manifest, etags: output.etags }))
 }
 
-pub(crate) fn read_job(job: state_jobs::Job, terms: Arc<JobSettings>) -> Result<Job, Malformed> {
+pub(crate) fn read_job(job: state_jobs::Job, terms: Arc<JobSettings>) -> Result<Job, SnapshotError> {
     let counts = job.counts.unwrap_or_default();
     let counts = Counts {
         pending: counts.pending,
@@ -68,7 +68,7 @@ pub(crate) fn read_job(job: state_jobs::Job, terms: Arc<JobSettings>) -> Result<
     })
 }
 
-fn read_extra(extra: state_jobs::Extra) -> Result<Extra, Malformed> {
+fn read_extra(extra: state_jobs::Extra) -> Result<RareFields, SnapshotError> {
     let groups: BTreeMap<_, _> = extra
         .failures
         .into_iter()
@@ -77,7 +77,7 @@ fn read_extra(extra: state_jobs::Extra) -> Result<Extra, Malformed> {
             (kind, Group { count: group.count, ordinals: group.ordinals, detail: group.detail.into() })
         })
         .collect();
-    Ok(Extra {
+    Ok(RareFields {
         ranges: (!extra.ranges.is_empty()).then(|| Array::new(extra.ranges)),
         after: extra
             .after
@@ -89,7 +89,7 @@ fn read_extra(extra: state_jobs::Extra) -> Result<Extra, Malformed> {
                 met: edge.met,
             })
             .collect(),
-        blobs: extra.blobs.iter().map(hash_of).collect::<Result<_, Malformed>>()?,
+        blobs: extra.blobs.iter().map(hash_of).collect::<Result<_, SnapshotError>>()?,
         reason: extra.reason.map(Into::into),
         failures: Failures { groups },
         outputs: Default::default(),
@@ -114,38 +114,38 @@ fn read_extra(extra: state_jobs::Extra) -> Result<Extra, Malformed> {
 }
 
 /// Adds a chunk to a job's tasks, unless it doesn't fit their number.
-pub(crate) fn add_chunk(tasks: &mut Tasks, number: u32, chunk: Arc<Chunk>) -> Result<(), Malformed> {
+pub(crate) fn add_chunk(tasks: &mut Tasks, number: u32, chunk: Arc<Chunk>) -> Result<(), SnapshotError> {
     if number >= tasks.count().div_ceil(crate::job::CHUNK) {
-        return Err(Malformed("a chunk of no tasks"));
+        return Err(SnapshotError("a chunk of no tasks"));
     }
     if chunk.facts.as_ref().is_some_and(|facts| facts.newest.len() != tasks.length_of(number) as usize) {
-        return Err(Malformed("facts that can't be read"));
+        return Err(SnapshotError("facts that can't be read"));
     }
     tasks.insert(number, chunk);
     Ok(())
 }
 
-pub(crate) fn read_chunk(chunk: state_tasks::Chunk) -> Result<Chunk, Malformed> {
-    let words: [u64; 12] = chunk.planes.try_into().map_err(|_| Malformed("a chunk has twelve words"))?;
+pub(crate) fn read_chunk(chunk: state_tasks::Chunk) -> Result<Chunk, SnapshotError> {
+    let words: [u64; 12] = chunk.planes.try_into().map_err(|_| SnapshotError("a chunk has twelve words"))?;
     let [a, b, c, d, e, f, g, h, i, j, k, l] = words;
     let planes = [[a, b, c, d], [e, f, g, h], [i, j, k, l]];
     // There is no code 7.
     if (0..4).any(|word| planes.iter().fold(u64::MAX, |all, plane| all & plane[word]) != 0) {
-        return Err(Malformed("an unknown place"));
+        return Err(SnapshotError("an unknown place"));
     }
     if chunk.newest.is_empty() {
         return Ok(Chunk { planes, facts: None });
     }
     let facts = AttemptRecords { newest: chunk.newest.into(), entries: chunk.entries.to_vec() };
     if !facts.readable() {
-        return Err(Malformed("facts that can't be read"));
+        return Err(SnapshotError("facts that can't be read"));
     }
     Ok(Chunk { planes, facts: Some(facts) })
 }
 
-pub(super) fn read_record(record: state_tasks::Record) -> Result<Record, Malformed> {
+pub(super) fn read_record(record: state_tasks::Record) -> Result<Record, SnapshotError> {
     use state_tasks::record::Phase as In;
-    let small = |count: u32| u16::try_from(count).map_err(|_| Malformed("a count that is too high"));
+    let small = |count: u32| u16::try_from(count).map_err(|_| SnapshotError("a count that is too high"));
     let phase = match record.phase {
         None => Phase::Pending,
         Some(In::BackoffUntilMs(until_ms)) => Phase::Backoff { until_ms },
@@ -165,7 +165,7 @@ pub(super) fn read_record(record: state_tasks::Record) -> Result<Record, Malform
         Some(In::NodeEnd(end)) => Phase::Ended(NodeEnd::decode(&end)?),
         Some(In::Publication(publication)) => Phase::Publishing(Arc::new(Publication {
             assigned: publication.session.map(|session| (session, publication.assigned_index)),
-            fact: fact_from(&publication.fact).ok_or(Malformed("a fact that can't be read"))?,
+            fact: fact_from(&publication.fact).ok_or(SnapshotError("a fact that can't be read"))?,
             manifest: Bytes::copy_from_slice(&publication.manifest),
         })),
     };
@@ -181,10 +181,10 @@ pub(super) fn read_record(record: state_tasks::Record) -> Result<Record, Malform
     })
 }
 
-pub(super) fn hash_of(bytes: &Bytes) -> Result<Hash, Malformed> {
-    Hash::try_from(&bytes[..]).map_err(|_| Malformed("a hash isn't 32 bytes"))
+pub(super) fn hash_of(bytes: &Bytes) -> Result<Hash, SnapshotError> {
+    Hash::try_from(&bytes[..]).map_err(|_| SnapshotError("a hash isn't 32 bytes"))
 }
 
-fn place_of(code: u32) -> Result<TaskPhase, Malformed> {
-    if code <= 6 { Ok(TaskPhase::from_code(code as u8)) } else { Err(Malformed("an unknown place")) }
+fn place_of(code: u32) -> Result<TaskPhase, SnapshotError> {
+    if code <= 6 { Ok(TaskPhase::from_code(code as u8)) } else { Err(SnapshotError("an unknown place")) }
 }

@@ -14,7 +14,7 @@ use proto::{
 use super::{LogLocation, timestamp};
 use crate::{
     State,
-    job::{Fact, Job, Lease, Phase, Publication, Record, Span, TaskPhase},
+    job::{EndedAttempt, Job, Lease, Phase, Publication, Record, Span, TaskPhase},
     limits,
 };
 
@@ -89,7 +89,7 @@ impl State {
         let record = self.jobs.get(job).filter(|record| ordinal < record.tasks.count())?;
         let attempt = if attempt == 0 { record.attempt_of(ordinal) } else { attempt };
         let key = AttemptKey { job_id: job, ordinal, attempt };
-        let of_fact = |fact: &Fact| LogLocation {
+        let of_fact = |fact: &EndedAttempt| LogLocation {
             key,
             session: fact.session,
             worker: self.worker_of(fact.session),
@@ -217,7 +217,7 @@ impl State {
         }
     }
 
-    fn attempt_of(&self, fact: &Fact) -> v1::Attempt {
+    fn attempt_of(&self, fact: &EndedAttempt) -> v1::Attempt {
         let state = match fact.place {
             TaskPhase::Succeeded => TaskState::Succeeded,
             TaskPhase::Cancelled => TaskState::Cancelled,

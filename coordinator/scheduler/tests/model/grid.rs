@@ -3,7 +3,7 @@
 use proto::v1::{DependencyCondition as On, TaskState};
 
 use crate::{
-    job::{At, GRID, Job, OUT_OF_TIME, Task, why},
+    job::{GRID, Job, OUT_OF_TIME, Task, TaskStage, why},
     operation::{Kind, Submit},
 };
 
@@ -39,7 +39,7 @@ impl Grid {
     pub fn free(&self, session: usize) -> (u64, u64) {
         let all = (self.sessions[session - 1].cpu, self.sessions[session - 1].memory);
         self.jobs.iter().flat_map(|job| &job.tasks).fold(all, |free, task| match task.at {
-            At::Leased { session: by, ahead: false, cpu, memory, .. } if by == session => {
+            TaskStage::Leased { session: by, ahead: false, cpu, memory, .. } if by == session => {
                 (free.0 - cpu, free.1 - memory)
             }
             _ => free,
@@ -53,7 +53,7 @@ impl Grid {
 
     /// Whether a job's own limit, its queue and the licenses let one more of its tasks start.
     pub fn has_room(&self, id: usize) -> bool {
-        let leased = |job: &Job| job.count(|at| matches!(at, At::Leased { .. }));
+        let leased = |job: &Job| job.count(|at| matches!(at, TaskStage::Leased { .. }));
         let running: usize = self.jobs.iter().filter(|job| job.asked.aside).map(leased).sum();
         let licensed: u64 = self.jobs.iter().map(|job| leased(job) as u64 * u64::from(job.asked.license)).sum();
         let job = &self.jobs[id];
@@ -68,9 +68,9 @@ impl Grid {
 
     /// All attempts that a session holds or is to publish: (job, ordinal), from 0.
     pub fn held_by(&self, session: usize) -> Vec<(usize, usize)> {
-        let mine = |at: &At| match at {
-            At::Leased { session: by, .. } => *by == session,
-            At::Publishing { session: by } => *by == Some(session),
+        let mine = |at: &TaskStage| match at {
+            TaskStage::Leased { session: by, .. } => *by == session,
+            TaskStage::Publishing { session: by } => *by == Some(session),
             _ => false,
         };
         let tasks = self.jobs.iter().enumerate();
@@ -99,7 +99,7 @@ impl Grid {
             after,
         };
         if job.by_task() {
-            job.tasks.iter_mut().for_each(|task| task.at = At::Blocked);
+            job.tasks.iter_mut().for_each(|task| task.at = TaskStage::Blocked);
         }
         self.jobs.push(job);
         self.weigh();
@@ -124,8 +124,8 @@ impl Grid {
                 }
                 if impossible {
                     job.tasks.iter_mut().for_each(|task| {
-                        if matches!(task.at, At::Pending | At::Blocked) {
-                            task.at = At::Ended(TaskState::Skipped)
+                        if matches!(task.at, TaskStage::Pending | TaskStage::Blocked) {
+                            task.at = TaskStage::Ended(TaskState::Skipped)
                         }
                     });
                     changed = true;
@@ -144,16 +144,16 @@ impl Grid {
     fn weigh_tasks(&mut self, id: usize) -> bool {
         let mut changed = false;
         for ordinal in 0..self.jobs[id].tasks.len() {
-            if self.jobs[id].tasks[ordinal].at != At::Blocked {
+            if self.jobs[id].tasks[ordinal].at != TaskStage::Blocked {
                 continue;
             }
             let twins = self.jobs[id].after.iter().filter(|(_, on, _)| *on == On::Element);
-            let states: Vec<At> = twins.map(|(job, ..)| self.jobs[*job].tasks[ordinal].at).collect();
-            let good = At::Ended(TaskState::Succeeded);
-            let to = if states.iter().any(|at| matches!(at, At::Ended(_)) && *at != good) {
-                At::Ended(TaskState::Skipped)
+            let states: Vec<TaskStage> = twins.map(|(job, ..)| self.jobs[*job].tasks[ordinal].at).collect();
+            let good = TaskStage::Ended(TaskState::Succeeded);
+            let to = if states.iter().any(|at| matches!(at, TaskStage::Ended(_)) && *at != good) {
+                TaskStage::Ended(TaskState::Skipped)
             } else if states.iter().all(|at| *at == good) {
-                At::Pending
+                TaskStage::Pending
             } else {
                 continue;
             };
@@ -171,7 +171,7 @@ impl Grid {
         let mut granted = 0;
         for ordinal in first..(first + count).min(self.jobs[id].tasks.len()) {
             let job = &self.jobs[id];
-            if job.tasks[ordinal].at != At::Pending {
+            if job.tasks[ordinal].at != TaskStage::Pending {
                 continue;
             }
             let memory = job.memory_of(ordinal);
@@ -190,8 +190,16 @@ impl Grid {
             let task = &mut self.jobs[id].tasks[ordinal];
             task.attempt += 1;
             task.tried = true;
-            task.at =
-                At::Leased { session, index, ahead: !fits, runs: false, killed: false, overdue: false, cpu, memory };
+            task.at = TaskStage::Leased {
+                session,
+                index,
+                ahead: !fits,
+                runs: false,
+                killed: false,
+                overdue: false,
+                cpu,
+                memory,
+            };
             granted += 1;
             if grown {
                 break;
@@ -208,38 +216,38 @@ impl Grid {
             return false;
         }
         match (task.at, kind) {
-            (At::Leased { session: by, runs, .. }, Kind::Started) if by == session => {
+            (TaskStage::Leased { session: by, runs, .. }, Kind::Started) if by == session => {
                 if !runs {
                     self.start(session, id, ordinal);
                 }
                 true
             }
-            (At::Leased { session: by, killed, .. }, Kind::Returned) if by == session => {
+            (TaskStage::Leased { session: by, killed, .. }, Kind::Returned) if by == session => {
                 let task = &mut self.jobs[id].tasks[ordinal];
                 task.at = match task.at {
-                    _ if killed => At::Ended(TaskState::Cancelled),
-                    At::Leased { overdue: true, .. } => At::Ended(TaskState::Failed),
-                    _ => At::Pending,
+                    _ if killed => TaskStage::Ended(TaskState::Cancelled),
+                    TaskStage::Leased { overdue: true, .. } => TaskStage::Ended(TaskState::Failed),
+                    _ => TaskStage::Pending,
                 };
-                task.started |= matches!(task.at, At::Ended(_));
+                task.started |= matches!(task.at, TaskStage::Ended(_));
                 (task.why, task.ended_attempt) = (OUT_OF_TIME, if task.started { attempt } else { task.ended_attempt });
-                if task.at == At::Ended(TaskState::Failed) {
+                if task.at == TaskStage::Ended(TaskState::Failed) {
                     self.count_failures(id, ordinal);
                 }
                 true
             }
-            (At::Leased { session: by, .. }, _) if by == session => {
+            (TaskStage::Leased { session: by, .. }, _) if by == session => {
                 if matches!(kind, Kind::Published | Kind::PublicationFailed) {
                     return false;
                 }
                 self.end(id, ordinal, kind, Some(session), not_before);
                 true
             }
-            (At::Publishing { session: Some(by) }, Kind::Published) if by == session => {
-                self.jobs[id].tasks[ordinal].at = At::Ended(TaskState::Succeeded);
+            (TaskStage::Publishing { session: Some(by) }, Kind::Published) if by == session => {
+                self.jobs[id].tasks[ordinal].at = TaskStage::Ended(TaskState::Succeeded);
                 true
             }
-            (At::Publishing { session: Some(by) }, Kind::PublicationFailed) if by == session => {
+            (TaskStage::Publishing { session: Some(by) }, Kind::PublicationFailed) if by == session => {
                 self.end(id, ordinal, kind, None, not_before);
                 true
             }
@@ -248,22 +256,24 @@ impl Grid {
     }
 
     fn start(&mut self, session: usize, id: usize, ordinal: usize) {
-        if let At::Leased { runs, .. } = &mut self.jobs[id].tasks[ordinal].at {
+        if let TaskStage::Leased { runs, .. } = &mut self.jobs[id].tasks[ordinal].at {
             *runs = true;
         }
-        if !matches!(self.jobs[id].tasks[ordinal].at, At::Leased { ahead: true, .. }) {
+        if !matches!(self.jobs[id].tasks[ordinal].at, TaskStage::Leased { ahead: true, .. }) {
             return;
         }
         self.promote(session);
-        let At::Leased { ahead: true, cpu: mine, memory: its, .. } = self.jobs[id].tasks[ordinal].at else { return };
+        let TaskStage::Leased { ahead: true, cpu: mine, memory: its, .. } = self.jobs[id].tasks[ordinal].at else {
+            return;
+        };
         let overtaken = self.held_by(session).into_iter().find(|(job, at)| {
             !self.jobs[*job].asked.at_most_once
                 && matches!(self.jobs[*job].tasks[*at].at,
-                    At::Leased { ahead: false, runs: false, cpu, memory, .. } if cpu == mine && memory == its)
+                    TaskStage::Leased { ahead: false, runs: false, cpu, memory, .. } if cpu == mine && memory == its)
         });
         let Some((other, at)) = overtaken else { return };
         for (job, at, becomes) in [(id, ordinal, false), (other, at, true)] {
-            if let At::Leased { ahead, .. } = &mut self.jobs[job].tasks[at].at {
+            if let TaskStage::Leased { ahead, .. } = &mut self.jobs[job].tasks[at].at {
                 *ahead = becomes;
             }
         }
@@ -274,7 +284,9 @@ impl Grid {
         loop {
             let waiting =
                 self.held_by(session).into_iter().filter_map(|(job, ordinal)| match self.jobs[job].tasks[ordinal].at {
-                    At::Leased { ahead: true, index, cpu, memory, .. } => Some((index, job, ordinal, cpu, memory)),
+                    TaskStage::Leased { ahead: true, index, cpu, memory, .. } => {
+                        Some((index, job, ordinal, cpu, memory))
+                    }
                     _ => None,
                 });
             let Some((_, job, ordinal, cpu, memory)) = waiting.min() else { return };
@@ -282,7 +294,7 @@ impl Grid {
             if cpu > free_cpu || memory > free_memory {
                 return;
             }
-            if let At::Leased { ahead, .. } = &mut self.jobs[job].tasks[ordinal].at {
+            if let TaskStage::Leased { ahead, .. } = &mut self.jobs[job].tasks[ordinal].at {
                 *ahead = false;
             }
         }
@@ -294,8 +306,8 @@ impl Grid {
         let task = &mut self.jobs[id].tasks[ordinal];
         task.started = true;
         (task.why, task.ended_attempt) = (why(kind), task.attempt);
-        let killed = matches!(task.at, At::Leased { killed: true, .. });
-        let overdue = matches!(task.at, At::Leased { overdue: true, .. });
+        let killed = matches!(task.at, TaskStage::Leased { killed: true, .. });
+        let overdue = matches!(task.at, TaskStage::Leased { overdue: true, .. });
         // Whether one of the job's retry rules covers this kind of end.
         let named = |kind: Kind| match kind {
             Kind::Failed => true,
@@ -304,26 +316,26 @@ impl Grid {
         };
         let again = |budget: &mut u32, most: u32| {
             if once || *budget >= most {
-                return At::Ended(TaskState::Failed);
+                return TaskStage::Ended(TaskState::Failed);
             }
             *budget += 1;
-            At::Backoff(not_before.expect("the rules try it again too"))
+            TaskStage::Backoff(not_before.expect("the rules try it again too"))
         };
         task.at = match kind {
-            _ if killed => At::Ended(TaskState::Cancelled),
-            Kind::Succeeded if outputs => At::Publishing { session },
-            Kind::Succeeded => At::Ended(TaskState::Succeeded),
-            _ if overdue => At::Ended(TaskState::Failed),
+            _ if killed => TaskStage::Ended(TaskState::Cancelled),
+            Kind::Succeeded if outputs => TaskStage::Publishing { session },
+            Kind::Succeeded => TaskStage::Ended(TaskState::Succeeded),
+            _ if overdue => TaskStage::Ended(TaskState::Failed),
             Kind::Failed | Kind::FailedOtherwise | Kind::OutOfMemory if named(kind) => {
                 let next = again(&mut task.failures, u32::from(retries));
-                if kind == Kind::OutOfMemory && grows && matches!(next, At::Backoff(_)) {
+                if kind == Kind::OutOfMemory && grows && matches!(next, TaskStage::Backoff(_)) {
                     let grown = (memory * 2).min(4).max(memory);
                     task.memory = if grown > memory { grown } else { task.memory };
                 }
                 next
             }
             Kind::StagingFailed | Kind::PublicationFailed => again(&mut task.lost, INFRASTRUCTURE_ATTEMPTS),
-            _ => At::Ended(TaskState::Failed),
+            _ => TaskStage::Ended(TaskState::Failed),
         };
         if overdue {
             self.jobs[id].tasks[ordinal].why = OUT_OF_TIME;
@@ -333,9 +345,9 @@ impl Grid {
 
     fn count_failures(&mut self, id: usize, ordinal: usize) {
         let job = &self.jobs[id];
-        let failed = job.count(|at| *at == At::Ended(TaskState::Failed));
+        let failed = job.count(|at| *at == TaskStage::Ended(TaskState::Failed));
         let most = usize::from(job.asked.max_failures);
-        if job.tasks[ordinal].at == At::Ended(TaskState::Failed) && most > 0 && failed >= most {
+        if job.tasks[ordinal].at == TaskStage::Ended(TaskState::Failed) && most > 0 && failed >= most {
             self.stop(id, 0, self.jobs[id].tasks.len());
         }
     }
@@ -359,8 +371,10 @@ impl Grid {
         let mut stopped = 0;
         for task in &mut self.jobs[id].tasks[first..first + count] {
             match &mut task.at {
-                At::Pending | At::Blocked | At::Backoff(_) => task.at = At::Ended(TaskState::Cancelled),
-                At::Leased { killed, overdue: false, .. } if !*killed => *killed = true,
+                TaskStage::Pending | TaskStage::Blocked | TaskStage::Backoff(_) => {
+                    task.at = TaskStage::Ended(TaskState::Cancelled)
+                }
+                TaskStage::Leased { killed, overdue: false, .. } if !*killed => *killed = true,
                 _ => continue,
             }
             stopped += 1;
@@ -374,22 +388,22 @@ impl Grid {
             let once = self.jobs[id].asked.at_most_once;
             let task = &mut self.jobs[id].tasks[ordinal];
             task.started = true;
-            if matches!(task.at, At::Leased { .. }) {
+            if matches!(task.at, TaskStage::Leased { .. }) {
                 (task.why, task.ended_attempt) = (GRID, task.attempt);
             }
             match task.at {
-                At::Publishing { .. } => task.at = At::Publishing { session: None },
-                At::Leased { killed: true, .. } => task.at = At::Ended(TaskState::Cancelled),
-                At::Leased { overdue: true, .. } => {
-                    (task.at, task.why) = (At::Ended(TaskState::Failed), OUT_OF_TIME);
+                TaskStage::Publishing { .. } => task.at = TaskStage::Publishing { session: None },
+                TaskStage::Leased { killed: true, .. } => task.at = TaskStage::Ended(TaskState::Cancelled),
+                TaskStage::Leased { overdue: true, .. } => {
+                    (task.at, task.why) = (TaskStage::Ended(TaskState::Failed), OUT_OF_TIME);
                     self.count_failures(id, ordinal);
                 }
                 _ if !once && task.lost < INFRASTRUCTURE_ATTEMPTS => {
                     task.lost += 1;
-                    task.at = At::Pending;
+                    task.at = TaskStage::Pending;
                 }
                 _ => {
-                    task.at = At::Ended(TaskState::Failed);
+                    task.at = TaskStage::Ended(TaskState::Failed);
                     self.count_failures(id, ordinal);
                 }
             }
@@ -402,10 +416,10 @@ impl Grid {
         let tasks = first..first + count;
         let job = &self.jobs[id];
         let selected = |task: &Task| match task.at {
-            At::Ended(state) => !failed_only || state == TaskState::Failed,
+            TaskStage::Ended(state) => !failed_only || state == TaskState::Failed,
             _ => false,
         };
-        let publishing = job.tasks[tasks.clone()].iter().any(|task| matches!(task.at, At::Publishing { .. }));
+        let publishing = job.tasks[tasks.clone()].iter().any(|task| matches!(task.at, TaskStage::Publishing { .. }));
         let any = job.tasks[tasks.clone()].iter().any(selected);
         let twice =
             job.asked.at_most_once && job.tasks[tasks.clone()].iter().any(|task| selected(task) && task.started);
@@ -415,7 +429,7 @@ impl Grid {
         }
         let now_ms = self.time_ms;
         let job = &mut self.jobs[id];
-        let to = if job.by_task() { At::Blocked } else { At::Pending };
+        let to = if job.by_task() { TaskStage::Blocked } else { TaskStage::Pending };
         for task in &mut job.tasks[tasks] {
             if selected(task) {
                 (task.at, task.failures, task.lost, task.memory, task.tried) = (to, 0, 0, 0, false);
@@ -434,8 +448,8 @@ impl Grid {
     pub fn tick(&mut self) {
         let now = self.time_ms;
         for task in self.jobs.iter_mut().flat_map(|job| &mut job.tasks) {
-            if matches!(task.at, At::Backoff(until) if until <= now) {
-                task.at = At::Pending;
+            if matches!(task.at, TaskStage::Backoff(until) if until <= now) {
+                task.at = TaskStage::Pending;
             }
         }
         while let Some((_, id, of_queue)) = self.overdue() {
@@ -463,16 +477,16 @@ impl Grid {
         (job.queue_is_over, job.total_is_over) = (job.queue_is_over || queue, job.total_is_over || total);
         for task in &mut job.tasks {
             match &mut task.at {
-                at @ (At::Pending | At::Blocked) if queue && !task.tried => {
-                    (*at, task.why) = (At::Ended(TaskState::Failed), GRID);
+                at @ (TaskStage::Pending | TaskStage::Blocked) if queue && !task.tried => {
+                    (*at, task.why) = (TaskStage::Ended(TaskState::Failed), GRID);
                 }
-                at @ (At::Pending | At::Blocked | At::Backoff(_)) if total => {
-                    *at = At::Ended(TaskState::Failed);
+                at @ (TaskStage::Pending | TaskStage::Blocked | TaskStage::Backoff(_)) if total => {
+                    *at = TaskStage::Ended(TaskState::Failed);
                     if !task.tried || task.ended_attempt < task.attempt {
                         task.why = OUT_OF_TIME;
                     }
                 }
-                At::Leased { overdue, killed: false, .. } if total => *overdue = true,
+                TaskStage::Leased { overdue, killed: false, .. } if total => *overdue = true,
                 _ => {}
             }
         }

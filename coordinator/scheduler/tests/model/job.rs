@@ -25,7 +25,7 @@ pub struct Job {
 
 #[derive(Debug, Clone, Default)]
 pub struct Task {
-    pub at: At,
+    pub at: TaskStage,
     pub attempt: u32,
     pub failures: u32,
     pub lost: u32,
@@ -58,7 +58,7 @@ pub fn why(kind: Kind) -> Why {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum At {
+pub enum TaskStage {
     #[default]
     Pending,
     /// The task waits for its twins.
@@ -82,25 +82,25 @@ pub enum At {
 }
 
 impl Job {
-    pub fn count(&self, test: impl Fn(&At) -> bool) -> usize {
+    pub fn count(&self, test: impl Fn(&TaskStage) -> bool) -> usize {
         self.tasks.iter().filter(|task| test(&task.at)).count()
     }
 
     pub fn active(&self) -> usize {
-        self.count(|at| matches!(at, At::Leased { .. } | At::Publishing { .. }))
+        self.count(|at| matches!(at, TaskStage::Leased { .. } | TaskStage::Publishing { .. }))
     }
 
     pub fn ended(&self) -> bool {
-        self.count(|at| matches!(at, At::Ended(_))) == self.tasks.len()
+        self.count(|at| matches!(at, TaskStage::Ended(_))) == self.tasks.len()
     }
 
     pub fn state(&self) -> JobState {
-        let ended_as = |state| self.count(|at| *at == At::Ended(state)) > 0;
+        let ended_as = |state| self.count(|at| *at == TaskStage::Ended(state)) > 0;
         match () {
             () if self.active() > 0 => JobState::Running,
             () if !self.ended()
                 && self.released
-                && self.count(|at| *at != At::Blocked && !matches!(at, At::Ended(_))) > 0 =>
+                && self.count(|at| *at != TaskStage::Blocked && !matches!(at, TaskStage::Ended(_))) > 0 =>
             {
                 JobState::Queued
             }
@@ -114,12 +114,12 @@ impl Job {
 
     pub fn task_state(&self, ordinal: usize) -> TaskState {
         match self.tasks[ordinal].at {
-            At::Pending if self.released => TaskState::Queued,
-            At::Pending | At::Blocked => TaskState::Waiting,
-            At::Backoff(_) => TaskState::Queued,
-            At::Leased { runs: false, .. } => TaskState::Leased,
-            At::Leased { .. } | At::Publishing { .. } => TaskState::Running,
-            At::Ended(state) => state,
+            TaskStage::Pending if self.released => TaskState::Queued,
+            TaskStage::Pending | TaskStage::Blocked => TaskState::Waiting,
+            TaskStage::Backoff(_) => TaskState::Queued,
+            TaskStage::Leased { runs: false, .. } => TaskState::Leased,
+            TaskStage::Leased { .. } | TaskStage::Publishing { .. } => TaskState::Running,
+            TaskStage::Ended(state) => state,
         }
     }
 
@@ -148,7 +148,7 @@ impl Job {
         match self.state() {
             JobState::Succeeded => Some(0),
             JobState::Failed => {
-                let failed = self.tasks.iter().filter(|task| task.at == At::Ended(TaskState::Failed));
+                let failed = self.tasks.iter().filter(|task| task.at == TaskStage::Ended(TaskState::Failed));
                 failed.map(|task| task.why).max_by_key(|(own, code, _)| (*own, *code)).and_then(|(_, _, code)| code)
             }
             _ => None,

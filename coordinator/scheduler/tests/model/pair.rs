@@ -17,12 +17,12 @@ use proto::{
     },
 };
 use scheduler::{
-    Applied, Archive, Cursor, Detail, End, Event, Given, JobFilter, NEWEST_RULES, Note, Outcome, State, plan,
+    Applied, Archive, Cursor, Detail, End, Event, HighestIds, JobFilter, NEWEST_RULES, Note, Outcome, State, plan,
 };
 
 use crate::{
     grid::{Grid, Session},
-    job::At,
+    job::TaskStage,
     operation::{Kind, Operation, Submit},
 };
 
@@ -53,10 +53,10 @@ impl Pair {
     }
 
     /// Checks that a copy of the state can found a new grid: consistent, without sessions, and with the same jobs.
-    pub fn begin_anew(&self) {
+    pub fn schedule_reset(&self) {
         let mut anew = self.state.clone();
         let newest = self.grid.jobs.len() as u64;
-        anew.begin_anew(anew.wall_ms() + 5_000, Given::default());
+        anew.schedule_reset(anew.wall_ms() + 5_000, HighestIds::default());
         anew.check().unwrap();
         assert_eq!((anew.sessions().count(), anew.job(newest + 1)), (0, None));
         let pieces: Vec<Bytes> = anew.encode().collect();
@@ -342,8 +342,8 @@ impl Pair {
             for assignment in &planned.publications {
                 let key = assignment.attempt.unwrap();
                 let task = &mut self.grid.jobs[key.job_id as usize - 1].tasks[key.ordinal as usize];
-                assert_eq!(task.at, At::Publishing { session: None });
-                task.at = At::Publishing { session: Some(assignment.session as usize) };
+                assert_eq!(task.at, TaskStage::Publishing { session: None });
+                task.at = TaskStage::Publishing { session: Some(assignment.session as usize) };
             }
             let assignments = planned.publications;
             self.apply(C::AssignPublications(AssignPublications { assignments }));
@@ -361,8 +361,9 @@ impl Pair {
             let accepts = self.grid.live(session) && !self.grid.sessions[session - 1].draining;
             for (id, job) in self.grid.jobs.iter().enumerate().filter(|(_, job)| accepts && job.released && !job.held) {
                 let room = self.grid.has_room(id);
-                let fits =
-                    |ordinal: usize| job.tasks[ordinal].at == At::Pending && self.grid.fits(session, job, ordinal);
+                let fits = |ordinal: usize| {
+                    job.tasks[ordinal].at == TaskStage::Pending && self.grid.fits(session, job, ordinal)
+                };
                 let waits = room && (0..job.tasks.len()).any(fits) && !kept.contains(&(session as u64));
                 assert!(!waits, "session {session} idles while a task waits: {job:?}");
             }
@@ -553,7 +554,8 @@ impl Pair {
             for session in 1..=self.grid.sessions.len() {
                 for (job, ordinal) in self.grid.held_by(session) {
                     let task = &self.grid.jobs[job].tasks[ordinal];
-                    let kind = if matches!(task.at, At::Publishing { .. }) { Kind::Published } else { Kind::Succeeded };
+                    let kind =
+                        if matches!(task.at, TaskStage::Publishing { .. }) { Kind::Published } else { Kind::Succeeded };
                     self.report(session, (job, ordinal, task.attempt), kind);
                     reported = true;
                 }

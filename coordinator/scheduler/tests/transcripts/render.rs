@@ -1,7 +1,7 @@
 //! The short, readable form of the results behind the arrow.
 
 use proto::v1::{self, AttemptKey, Cause, Manifest};
-use scheduler::{Applied, Decided, End, Event, Instruction, Note, Outcome, SessionEnd, Verdict};
+use scheduler::{Applied, End, Event, Instruction, Note, Outcome, SessionEnd, StreamDecision, Verdict};
 
 fn word(name: &str, prefix: &str) -> String {
     name.trim_start_matches(prefix).to_lowercase()
@@ -54,13 +54,13 @@ fn outcome_text(outcome: &Outcome) -> Option<String> {
             verdicts.iter().map(one).collect::<Vec<_>>().join(", ")
         }
         Outcome::Streamed { last, whole, decided } => {
-            let one = |decided: &Decided| match decided {
-                Decided::Jobs { first, count: 1, job } => format!("{first} is job {job}"),
-                Decided::Jobs { first, count, job } => {
+            let one = |decided: &StreamDecision| match decided {
+                StreamDecision::Jobs { first, count: 1, job } => format!("{first} is job {job}"),
+                StreamDecision::Jobs { first, count, job } => {
                     let more = u64::from(*count) - 1;
                     format!("{first} to {} are jobs {job} to {}", first + more, job + more)
                 }
-                Decided::Refused { sequence, refusal } => format!("{sequence} REFUSED {}", refusal.reason),
+                StreamDecision::Refused { sequence, refusal } => format!("{sequence} REFUSED {}", refusal.reason),
             };
             let all = decided.iter().map(one).chain((!whole).then(|| format!("no more than {last}")));
             let text = all.collect::<Vec<_>>().join(", ");

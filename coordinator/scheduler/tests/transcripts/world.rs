@@ -13,7 +13,7 @@ use proto::{
         QueueUse, Report, ReportItem, Returned, Started, report_item::Item,
     },
 };
-use scheduler::{Archive, Cursor, Detail, Event, Given, Holdings, Notice, Pool, State, Unsent, plan};
+use scheduler::{Archive, Cursor, Detail, Event, HighestIds, Holdings, Notice, Pool, State, UnsentEnd, plan};
 
 use crate::{
     commands,
@@ -65,7 +65,7 @@ impl World {
             "ready" | "start" | "end" | "return" | "published" | "publish-failed" => Some(self.report(&line)),
             "history" if text == "history" => None,
             "restore" => {
-                self.state.begin_anew(EPOCH_MS + time_ms as i64, Given::default());
+                self.state.schedule_reset(EPOCH_MS + time_ms as i64, HighestIds::default());
                 None
             }
             _ => schedules::command(text, &self.state).or_else(|| commands::read(text, &self.state)),
@@ -289,8 +289,8 @@ impl World {
             "outputs" => render::published(state.published(job, ordinal.unwrap_or(0))),
             "unsent" => {
                 let ends = state.outbox().since(0).map(|(position, notice)| match notice {
-                    Notice::End(Unsent { job, task: Some(task) }) => format!("{position}: task {job}/{task}"),
-                    Notice::End(Unsent { job, task: None }) => format!("{position}: job {job}"),
+                    Notice::End(UnsentEnd { job, task: Some(task) }) => format!("{position}: task {job}/{task}"),
+                    Notice::End(UnsentEnd { job, task: None }) => format!("{position}: job {job}"),
                     Notice::Slot { schedule, run } => format!("{position}: run {run} of schedule {schedule}"),
                 });
                 format!("[{}]", ends.collect::<Vec<_>>().join(", "))

@@ -13,10 +13,10 @@ use proto::{
 };
 use tonic::{Code, Extensions, Request, Response, Status};
 
-use super::{Front, status};
+use super::{Frontend, status};
 use crate::{
     archives::{GRACE, age},
-    bucket::Trouble,
+    bucket::BucketError,
 };
 
 /// The size of a part, unless the archive would have more than [`MAX_PARTS`].
@@ -28,7 +28,7 @@ const URLS: usize = 16;
 const URL_LIFETIME: Duration = Duration::from_secs(3_600);
 const MAX_UPLOAD_ID_BYTES: usize = 1_024;
 
-impl Front {
+impl Frontend {
     pub(super) async fn upload_archive(
         &self,
         request: Request<UploadArchiveRequest>,
@@ -63,7 +63,7 @@ impl Front {
             }
             match bucket.written(key).await {
                 Ok(_) => return Ok(stored()),
-                Err(Trouble::Absent) => {}
+                Err(BucketError::Absent) => {}
                 Err(trouble) => return Err(store_error(trouble)),
             }
         }
@@ -96,9 +96,9 @@ impl Front {
         match completed {
             Ok(()) => {}
             // An earlier try of this call may have completed the upload.
-            Err(Trouble::Absent) => match bucket.written(key).await {
+            Err(BucketError::Absent) => match bucket.written(key).await {
                 Ok(written) if age(written) < GRACE / 2 => {}
-                Ok(_) | Err(Trouble::Absent) => return Err(upload_not_found()),
+                Ok(_) | Err(BucketError::Absent) => return Err(upload_not_found()),
                 Err(trouble) => return Err(store_error(trouble)),
             },
             Err(trouble) => return Err(store_error(trouble)),
@@ -146,7 +146,7 @@ fn upload_not_found() -> Status {
 }
 
 /// The SDK has retried already, so clients must not. The error itself is only logged: it may name the grid's role.
-fn store_error(trouble: Trouble) -> Status {
+fn store_error(trouble: BucketError) -> Status {
     tracing::warn!(%trouble, "can't store an archive");
     let hint = "try again; if it keeps failing, the coordinators' log has the error from S3";
     status::refused(Code::Internal, ErrorReason::ArchiveStore, "the coordinator can't store archives on S3", hint, "")

@@ -20,12 +20,12 @@ use tokio::sync::{mpsc, oneshot};
 use crate::{
     api::{
         memory_budget::Account,
-        relay::{Down, Link, RelayedCalls},
+        relay::{Link, RelayedCalls, ReplyChannel},
     },
     threads::{
-        activity::Duty,
-        inbox::{Full, Inbox, Lane, Message},
-        poison_requests::{Asked, Culprits},
+        activity::CoreActivity,
+        inbox::{Inbox, Lane, LaneFullError, Message},
+        poison_requests::{PoisonRequests, RequestRecord},
     },
 };
 
@@ -48,26 +48,26 @@ pub enum Delivery {
 /// The destination of a call's answers: a caller of this process, or the front that relayed the call.
 pub enum Sink {
     /// The caller is connected here.
-    Caller(Answers),
+    Caller(AnswerSender),
     /// The caller is connected to another coordinator, which knows the call by this number.
-    Relay { call: u64, calls: Arc<RelayedCalls>, down: Down },
+    Relay { call: u64, calls: Arc<RelayedCalls>, down: ReplyChannel },
 }
 
 /// The sending end for a caller that is connected to this process.
-pub struct Answers {
+pub struct AnswerSender {
     sender: mpsc::Sender<(Delivery, usize)>,
-    waiting: Arc<Waiting>,
+    waiting: Arc<AnswerBacklog>,
 }
 
 /// The state of a caller's unread answers.
-struct Waiting {
+struct AnswerBacklog {
     account: Arc<Account>,
     bytes: AtomicUsize,
     /// An answer could not be queued, so the call was cut off.
     cut: AtomicBool,
 }
 
-impl Answers {
+impl AnswerSender {
     /// Queues an answer; false if the caller is gone or its queue is full.
     pub fn deliver(&self, delivery: Delivery) -> bool {
         let (bytes, most) = weigh(&delivery);
@@ -102,7 +102,7 @@ impl Sink {
     }
 }
 
-impl Waiting {
+impl AnswerBacklog {
     fn add(&self, bytes: usize, most: usize) -> bool {
         let before = self.bytes.load(Ordering::Relaxed);
         let room = bytes == 0 || ((before == 0 || before + bytes <= most) && self.account.take(bytes));
@@ -118,7 +118,7 @@ impl Waiting {
     }
 }
 
-impl Drop for Waiting {
+impl Drop for AnswerBacklog {
     fn drop(&mut self) {
         self.account.give(*self.bytes.get_mut());
     }
@@ -140,13 +140,13 @@ fn weigh(delivery: &Delivery) -> (usize, usize) {
 #[derive(Clone)]
 pub struct CoreHandle {
     inbox: Arc<Inbox>,
-    duty: Arc<Duty>,
+    duty: Arc<CoreActivity>,
     next: Arc<AtomicU64>,
 }
 
 impl CoreHandle {
     /// A handle on the core thread that drains `inbox` and shares `duty`.
-    pub fn new(inbox: Arc<Inbox>, duty: Arc<Duty>) -> Self {
+    pub fn new(inbox: Arc<Inbox>, duty: Arc<CoreActivity>) -> Self {
         Self { inbox, duty, next: Arc::new(AtomicU64::new(1)) }
     }
 
@@ -156,7 +156,7 @@ impl CoreHandle {
     }
 
     /// The requests that are refused because they stalled a core.
-    pub fn culprits(&self) -> &Culprits {
+    pub fn culprits(&self) -> &PoisonRequests {
         &self.duty.culprits
     }
 
@@ -167,7 +167,7 @@ impl CoreHandle {
 
     /// Opens a call whose answers go to `sink`; refused when too many wait, or when it held a coordinator up before.
     pub fn open(&self, caller: Caller, request: call_request::Request, sink: Sink) -> Result<(CallId, Lane), Refusal> {
-        let asked = Asked::new(&caller, &request);
+        let asked = RequestRecord::new(&caller, &request);
         self.duty.culprits.check(&asked)?;
         let call = CallId(self.next.fetch_add(1, Ordering::Relaxed));
         let lane = Lane::of(&request);
@@ -191,7 +191,7 @@ impl CoreHandle {
     }
 
     /// A worker's next message.
-    pub fn worker(&self, call: CallId, message: WorkerMessage) -> Result<(), Full> {
+    pub fn worker(&self, call: CallId, message: WorkerMessage) -> Result<(), LaneFullError> {
         let bytes = message.encoded_len() + 64;
         self.inbox.offer(Lane::Workers, Message::Input(Input::Worker { call, message }), bytes)
     }
@@ -240,8 +240,8 @@ pub fn leader_changed() -> Refusal {
 
 /// The caller's end of a call. Dropping it hangs up.
 pub struct Call {
-    answers: Unread,
-    way: Way,
+    answers: AnswerReceiver,
+    way: LeaderRoute,
     ended: bool,
     /// Messages passed to the caller that are not yet acknowledged to the leader.
     taken: u32,
@@ -249,14 +249,14 @@ pub struct Call {
     _open: Option<oneshot::Sender<()>>,
 }
 
-/// The caller's end of [`Answers`].
-pub struct Unread {
+/// The caller's end of [`AnswerSender`].
+pub struct AnswerReceiver {
     receiver: mpsc::Receiver<(Delivery, usize)>,
-    waiting: Arc<Waiting>,
+    waiting: Arc<AnswerBacklog>,
 }
 
 #[cfg(test)]
-impl Unread {
+impl AnswerReceiver {
     /// Blocks until the next delivery.
     pub fn wait(&mut self) -> Option<Delivery> {
         self.receiver.blocking_recv().map(|(delivery, _)| delivery)
@@ -264,12 +264,12 @@ impl Unread {
 }
 
 /// Messages that are acknowledged to the leader in one batch: a fraction of its flow control window.
-const TAKEN_AT_ONCE: u32 = 4;
-const _: () = assert!(TAKEN_AT_ONCE < coordinator_core::limits::UNTAKEN_MESSAGES / 2);
+const ACK_BATCH_MESSAGES: u32 = 4;
+const _: () = assert!(ACK_BATCH_MESSAGES < coordinator_core::limits::MAX_UNREAD_MESSAGES / 2);
 
 /// The route of a call's further messages to the leader.
 #[derive(Clone)]
-pub enum Way {
+pub enum LeaderRoute {
     /// This process leads.
     Own { core: CoreHandle, call: CallId, lane: Lane },
     /// Another coordinator leads, and the call is relayed to it.
@@ -278,15 +278,15 @@ pub enum Way {
 
 impl Call {
     /// A channel for the answers of one call, which count for this account until they are read.
-    pub fn channel(account: &Arc<Account>) -> (Answers, Unread) {
+    pub fn channel(account: &Arc<Account>) -> (AnswerSender, AnswerReceiver) {
         let (sender, receiver) = mpsc::channel(WAITING_ANSWERS);
         let account = Arc::clone(account);
-        let waiting = Arc::new(Waiting { account, bytes: AtomicUsize::new(0), cut: AtomicBool::new(false) });
-        (Answers { sender, waiting: Arc::clone(&waiting) }, Unread { receiver, waiting })
+        let waiting = Arc::new(AnswerBacklog { account, bytes: AtomicUsize::new(0), cut: AtomicBool::new(false) });
+        (AnswerSender { sender, waiting: Arc::clone(&waiting) }, AnswerReceiver { receiver, waiting })
     }
 
     /// The caller's end of a call that was opened.
-    pub fn new(answers: Unread, way: Way) -> Self {
+    pub fn new(answers: AnswerReceiver, way: LeaderRoute) -> Self {
         Self { answers, way, ended: false, taken: 0, _open: None }
     }
 
@@ -317,46 +317,46 @@ impl Call {
     /// Tells the leader that a message has left, so that it sends further ones.
     pub fn taken(&mut self) {
         self.taken += 1;
-        if self.taken < TAKEN_AT_ONCE {
+        if self.taken < ACK_BATCH_MESSAGES {
             return;
         }
         let count = std::mem::take(&mut self.taken);
         match &self.way {
-            Way::Own { core, call, lane } => core.inbox().follow(*lane, Input::Taken { call: *call, count }),
-            Way::Relayed { link, call } => link.taken(*call, count),
+            LeaderRoute::Own { core, call, lane } => core.inbox().follow(*lane, Input::Taken { call: *call, count }),
+            LeaderRoute::Relayed { link, call } => link.taken(*call, count),
         }
     }
 
     /// A handle for sending further messages of this call to the leader, and a channel that closes with the call.
-    pub fn way(&mut self) -> (Way, oneshot::Receiver<()>) {
+    pub fn way(&mut self) -> (LeaderRoute, oneshot::Receiver<()>) {
         let (open, closed) = oneshot::channel();
         self._open = Some(open);
         (self.way.clone(), closed)
     }
 }
 
-impl Way {
+impl LeaderRoute {
     /// A worker's next message; false when it can't be taken and the stream should break.
     pub fn worker(&self, message: WorkerMessage) -> bool {
         match self {
-            Way::Own { core, call, .. } => core.worker(*call, message).is_ok(),
-            Way::Relayed { link, call } => link.worker(*call, message),
+            LeaderRoute::Own { core, call, .. } => core.worker(*call, message).is_ok(),
+            LeaderRoute::Relayed { link, call } => link.worker(*call, message),
         }
     }
 
     /// Forwards the next message of a stream of submits; returns the message if the queue is full.
     pub fn stream(&self, message: StreamJobsRequest) -> Result<(), Box<StreamJobsRequest>> {
         match self {
-            Way::Own { core, call, .. } => core.stream(*call, message),
-            Way::Relayed { link, call } => link.stream(*call, message),
+            LeaderRoute::Own { core, call, .. } => core.stream(*call, message),
+            LeaderRoute::Relayed { link, call } => link.stream(*call, message),
         }
     }
 
     /// The caller has gone.
     pub fn hang_up(&self) {
         match self {
-            Way::Own { core, call, lane } => core.inbox().follow(*lane, Input::Hangup { call: *call }),
-            Way::Relayed { link, call } => link.hang_up(*call),
+            LeaderRoute::Own { core, call, lane } => core.inbox().follow(*lane, Input::Hangup { call: *call }),
+            LeaderRoute::Relayed { link, call } => link.hang_up(*call),
         }
     }
 }

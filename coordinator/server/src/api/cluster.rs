@@ -20,9 +20,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Extensions, Request, Response, Status};
 
 use crate::{
-    api::{Answers, Front, identity, mark, route, status},
-    backup::{self, Manifest, NotMade},
-    bucket::{Bucket, Trouble},
+    api::{Answers, Frontend, identity, mark, route, status},
+    backup::{self, BackupError, Manifest},
+    bucket::{Bucket, BucketError},
     clock,
     cluster::{
         leadership::Leadership,
@@ -45,7 +45,7 @@ const AUDIT_LINES: usize = 500;
 
 /// The cluster service of one member.
 pub struct Cluster {
-    front: Front,
+    front: Frontend,
     member: Arc<Coordinator>,
 }
 
@@ -219,7 +219,7 @@ impl ClusterService for Cluster {
 }
 
 impl Cluster {
-    pub fn new(front: Front) -> Self {
+    pub fn new(front: Frontend) -> Self {
         Self { member: Arc::clone(front.member()), front }
     }
 
@@ -279,28 +279,28 @@ impl Cluster {
 /// Checks that S3 answers, so that the caller learns of an outage before its own timeout.
 async fn reach(bucket: &Bucket) -> Result<(), Status> {
     match bucket.within(S3_TIMEOUT, Claim::read(bucket)).await {
-        Ok(_) | Err(Trouble::Foreign(_)) => Ok(()),
+        Ok(_) | Err(BucketError::Foreign(_)) => Ok(()),
         Err(trouble) => Err(no_backup(&trouble.into())),
     }
 }
 
 /// The status for a failed call about backups.
-fn no_backup(trouble: &NotMade) -> Status {
+fn no_backup(trouble: &BackupError) -> Status {
     let (code, reason, what, hint) = match trouble {
-        NotMade::Bucket(Trouble::NoBucket) => (
+        BackupError::Bucket(BucketError::NoBucket) => (
             Code::FailedPrecondition,
             ErrorReason::NoBucket,
             "backups need S3",
             "set it in the configuration of all coordinators, and restart them",
         ),
-        NotMade::NoLeader => return status::no_leader(),
-        NotMade::Bucket(_) => (
+        BackupError::NoLeader => return status::no_leader(),
+        BackupError::Bucket(_) => (
             Code::Unavailable,
             ErrorReason::BackupFailed,
             "the coordinator can't use its backups on S3",
             "check that the bucket of `grid_prefix` exists, and the coordinators' credentials and network path to S3",
         ),
-        NotMade::Disk(_) | NotMade::TooLate => {
+        BackupError::Disk(_) | BackupError::TooLate => {
             (Code::Unavailable, ErrorReason::BackupFailed, "the backup failed", "retry, and see the coordinator's log")
         }
     };

@@ -20,7 +20,7 @@ use tower::{ServiceExt, service_fn};
 
 use crate::{
     api::{
-        CALL_WAIT, Front, identity,
+        CALL_WAIT, Frontend, identity,
         listener::{Peer, network},
         permits::{Permit, Permits},
         route,
@@ -30,20 +30,20 @@ use crate::{
     auth::{
         credentials::Broker,
         issuing::{
-            self, NotIssued,
-            proven::{Proven, Refused},
+            self, IssueError,
+            proven::{ProofError, Proven},
         },
     },
     clock,
     cluster::member::Member,
-    config::Invalid,
+    config::InvalidConfigError,
     identity::Identity,
 };
 
 /// Bytes of a request. The limit is low because anonymous callers reach this service.
 const REQUEST_BYTES: usize = 64 << 10;
 /// Calls for a certificate that are under way at one time, over all addresses.
-const MOST_KNOCKS: usize = 256;
+const MAX_CERTIFICATE_CALLS: usize = 256;
 /// The delay before an invalid proof is refused. The call keeps its slot meanwhile, which slows guessing.
 const WRONG_PROOF: Duration = Duration::from_secs(1);
 /// Bytes of the name that a worker asks for.
@@ -51,12 +51,12 @@ const WISHED_NAME_BYTES: usize = 64;
 /// Hexadecimal digits of the key's hash in a worker's name: enough that no second key can be found for a name.
 const KEY_DIGITS: usize = 20;
 /// The time for which a client can renew its certificate before it must prove its identity again.
-const PEOPLES_TIME_S: i64 = 7 * 86_400;
+const CLIENT_RENEWAL_WINDOW_S: i64 = 7 * 86_400;
 
 /// The identity service of one member.
 #[derive(Clone)]
 pub struct Identities {
-    front: Front,
+    front: Frontend,
     member: Arc<Member>,
     /// Limits concurrent certificate requests, by address.
     knocks: Permits<IpAddr>,
@@ -64,10 +64,10 @@ pub struct Identities {
 }
 
 impl Identities {
-    pub fn service(front: Front) -> Boxed {
+    pub fn service(front: Frontend) -> Boxed {
         let (member, of_core) = (Arc::clone(front.member()), front.methods(REQUEST_BYTES));
         let broker = Broker::new(&member.config).map(Arc::new);
-        let identities = Self { front, member, knocks: Permits::new(MOST_KNOCKS), broker };
+        let identities = Self { front, member, knocks: Permits::new(MAX_CERTIFICATE_CALLS), broker };
         Boxed::new(service_fn(move |request: http::Request<Body>| {
             let (identities, of_core) = (identities.clone(), of_core.clone());
             async move {
@@ -88,7 +88,7 @@ impl Identities {
     }
 
     /// A place among the calls for certificates, if the caller's address hasn't used up its share.
-    fn knock(&self, extensions: &Extensions) -> Result<Permit<IpAddr>, Status> {
+    fn acquire_permit(&self, extensions: &Extensions) -> Result<Permit<IpAddr>, Status> {
         let address = extensions.get::<Peer>().map(|peer| peer.address.ip());
         let address = address.ok_or_else(|| status::internal("a call from nowhere"))?;
         self.knocks.take(&network(address)).ok_or_else(|| {
@@ -127,7 +127,7 @@ impl Identities {
         request: Request<IssueCertificateRequest>,
     ) -> Result<Response<IssuedCertificate>, Status> {
         let (_, extensions, message) = request.into_parts();
-        let permit = self.knock(&extensions)?;
+        let permit = self.acquire_permit(&extensions)?;
         // Issuing runs in its own task, so that a guesser who hangs up doesn't get the permit back sooner.
         let issuing = tokio::spawn(async move {
             let issued = self.issue(&extensions, message).await;
@@ -171,13 +171,13 @@ impl Identities {
             asked::Proof::Renewal(_) => self.renew(&shown).await?,
             asked::Proof::Token(token) => self.use_token(&address_of(extensions), &token, &public_key).await?,
             asked::Proof::Aws(proof) => {
-                let sts = self.member.sts.as_ref().ok_or_else(no_such_door)?;
+                let sts = self.member.sts.as_ref().ok_or_else(unsupported_proof)?;
                 let proven =
                     sts.verify(&proof, &binding(running.cluster_id(), &public_key)).await.map_err(not_proven)?;
                 self.welcome(&address_of(extensions), proven).await?
             }
             asked::Proof::Oidc(proof) => {
-                let providers = self.member.providers.as_ref().ok_or_else(no_such_door)?;
+                let providers = self.member.providers.as_ref().ok_or_else(unsupported_proof)?;
                 let nonce = binding(running.cluster_id(), &public_key);
                 let proven = providers.verify(&proof.id_token, &nonce).await.map_err(not_proven)?;
                 self.welcome(&address_of(extensions), proven).await?
@@ -209,7 +209,7 @@ impl Identities {
 
     /// Admits a token's holder. A client is named after the token, a worker after its key, so names can't be stolen.
     async fn use_token(&self, address: &str, proof: &TokenProof, public_key: &Bytes) -> Result<Caller, Status> {
-        let (key_hash, wished) = (blake3::hash(public_key), wished(&proof.name)?);
+        let (key_hash, wished) = (blake3::hash(public_key), requested_name(&proof.name)?);
         let admitted = self.admit(address, Proof::Token(hashed(&proof.secret)), key_hash.as_bytes()).await?;
         let call_response::Response::Token(token) = admitted else {
             return Err(status::internal("an answer of another kind"));
@@ -241,7 +241,7 @@ impl Identities {
         }
         let name = scheduler::token_identity(&token);
         let roles = vec![RoleBinding { subject: String::new(), role: token.role, queue: token.queue }];
-        let until_s = clock::wall_ms() / 1_000 + PEOPLES_TIME_S;
+        let until_s = clock::wall_ms() / 1_000 + CLIENT_RENEWAL_WINDOW_S;
         let grant = Grant { source, roles, until_s, ..Grant::default() };
         Ok(Caller { role: Role::Client.into(), name, grant: Some(grant), ..Caller::default() })
     }
@@ -249,7 +249,7 @@ impl Identities {
     /// Admits a caller whom AWS or the OIDC provider has identified, if the leader agrees.
     async fn welcome(&self, address: &str, proven: Proven) -> Result<Caller, Status> {
         let Proven { role, name, groups, pool, labels } = proven;
-        let until_s = if role == Role::Worker { 0 } else { clock::wall_ms() / 1_000 + PEOPLES_TIME_S };
+        let until_s = if role == Role::Worker { 0 } else { clock::wall_ms() / 1_000 + CLIENT_RENEWAL_WINDOW_S };
         let grant = Grant { groups, pool, labels, until_s, ..Grant::default() };
         let caller =
             Caller { role: role.into(), name, grant: Some(grant), address: address.to_owned(), serials: Vec::new() };
@@ -286,7 +286,7 @@ fn hashed(secret: &[u8]) -> Bytes {
 }
 
 /// Validates the name that a worker asks for, which becomes the prefix of its full name.
-fn wished(name: &str) -> Result<&str, Status> {
+fn requested_name(name: &str) -> Result<&str, Status> {
     let good = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
     match name {
         "" => Ok("worker"),
@@ -311,27 +311,27 @@ fn no_issuer() -> Status {
     )
 }
 
-fn unreadable_issuer(invalid: &Invalid) -> Status {
+fn unreadable_issuer(invalid: &InvalidConfigError) -> Status {
     tracing::warn!(%invalid, "no certificate is issued");
     let message = "this coordinator can't read its issuing authority at present";
     status::refused(Code::Unavailable, ErrorReason::NoIssuer, message, "call again, or see its log", "")
 }
 
-fn not_proven(Refused { message, hint, passing }: Refused) -> Status {
+fn not_proven(ProofError { message, hint, passing }: ProofError) -> Status {
     let code = if passing { Code::Unavailable } else { Code::PermissionDenied };
     status::refused(code, ErrorReason::NotProven, &message, &hint, "proof")
 }
 
-fn no_such_door() -> Status {
+fn unsupported_proof() -> Status {
     let message = "nobody comes into this grid by such a proof";
     status::refused(Code::FailedPrecondition, ErrorReason::NoSuchProof, message, "log in with a token", "proof")
 }
 
-fn not_signed(why: &NotIssued) -> Status {
+fn not_signed(why: &IssueError) -> Status {
     let (code, hint) = match why {
-        NotIssued::Key(_) => (Code::InvalidArgument, "send an elliptic curve's, as DER"),
-        NotIssued::Over(_) => (Code::FailedPrecondition, ""),
-        NotIssued::Certificate(_) => (Code::Internal, "report it with the coordinator's log"),
+        IssueError::Key(_) => (Code::InvalidArgument, "send an elliptic curve's, as DER"),
+        IssueError::Over(_) => (Code::FailedPrecondition, ""),
+        IssueError::Certificate(_) => (Code::Internal, "report it with the coordinator's log"),
     };
     status::refused(code, ErrorReason::NotIssued, &why.to_string(), hint, "public_key")
 }

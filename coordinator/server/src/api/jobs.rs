@@ -5,9 +5,9 @@ use proto::internal::{StreamConnect, call_request, call_response};
 use proto::v1::*;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Answers, Front, answers, name_leader, streams};
+use super::{Answers, Frontend, answers, name_leader, streams};
 
-impl Front {
+impl Frontend {
     pub(super) async fn stream_jobs(
         &self,
         request: Request<Streaming<StreamJobsRequest>>,

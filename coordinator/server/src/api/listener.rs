@@ -36,7 +36,7 @@ use crate::{
     },
     auth::tls::{Port, Tls},
     clock,
-    identity::{Identity, Unidentified},
+    identity::{Identity, IdentityError},
 };
 
 /// A peer that hasn't finished its handshake by then is dropped.
@@ -44,28 +44,28 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the first bytes after the handshake. Later a peer may be idle for as long as it answers pings.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The lifetime of a connection without a valid certificate: time enough to request one.
-const NOBODYS_TIME: Duration = Duration::from_secs(30);
+const ANONYMOUS_LIFETIME: Duration = Duration::from_secs(30);
 
 /// Connections without a valid certificate have a separate pool, of the connection limit divided by this.
-const STRANGERS: usize = 16;
+const ANONYMOUS_POOL_DIVISOR: usize = 16;
 
 /// A served connection. Its other end has shown a certificate that counts, or none: then it may only ask for one.
 pub struct Connection {
     stream: TlsStream<TcpStream>,
     peer: Peer,
-    silence: Option<Silence>,
+    silence: Option<FirstBytesDeadline>,
     /// Closed when the connection must end: its certificate expired or was revoked, or its time without one is over.
     over: oneshot::Receiver<Infallible>,
     _place: Permit<String>,
 }
 
 /// The deadline for a connection's first bytes.
-struct Silence {
+struct FirstBytesDeadline {
     left: usize,
     over: Pin<Box<Sleep>>,
 }
 
-impl Silence {
+impl FirstBytesDeadline {
     /// Counts what was read; an error when it took too long.
     fn heard(&mut self, bytes: usize, cx: &mut Context<'_>) -> io::Result<()> {
         self.left = self.left.saturating_sub(bytes);
@@ -97,7 +97,7 @@ pub struct Terms {
 #[derive(Debug, Clone)]
 pub struct Peer {
     /// The identity in the peer's certificate.
-    pub identity: Result<Arc<Identity>, Unidentified>,
+    pub identity: Result<Arc<Identity>, IdentityError>,
     /// The caller's address.
     pub address: SocketAddr,
     /// The caller's byte account, shared by its connections; `None` for coordinators, which relay for others.
@@ -115,7 +115,7 @@ pub fn accept(tcp: TcpListener, tls: Arc<Tls>, terms: Terms) -> mpsc::Receiver<C
 
 async fn accept_loop(tcp: TcpListener, tls: Arc<Tls>, terms: Terms, sender: mpsc::Sender<Connection>) {
     let (handshakes, places) = (Permits::new(terms.most), Permits::new(terms.most));
-    let strangers = Permits::new(terms.most.div_ceil(STRANGERS));
+    let strangers = Permits::new(terms.most.div_ceil(ANONYMOUS_POOL_DIVISOR));
     loop {
         let (mut stream, address) = tokio::select! {
             accepted = next_connection(&tcp, |error| warn!(%error, "can't accept a connection")) => accepted,
@@ -137,7 +137,7 @@ async fn accept_loop(tcp: TcpListener, tls: Arc<Tls>, terms: Terms, sender: mpsc
                     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
                     let identity = tls.identify(chain).and_then(|identity| {
                         if identity.is_revoked(&terms.revoked.borrow()) {
-                            return Err(Unidentified::Revoked);
+                            return Err(IdentityError::Revoked);
                         }
                         Ok(Arc::new(Identity { address: address.ip().to_string(), ..identity }))
                     });
@@ -160,7 +160,8 @@ async fn accept_loop(tcp: TcpListener, tls: Arc<Tls>, terms: Terms, sender: mpsc
                     };
                     let carries = identity.as_ref().is_ok_and(|identity| identity.role == Role::Coordinator);
                     let account = (!carries).then(|| terms.accounts.of(&name));
-                    let silence = Silence { left: terms.first_bytes, over: Box::pin(sleep(SILENCE_TIMEOUT)) };
+                    let silence =
+                        FirstBytesDeadline { left: terms.first_bytes, over: Box::pin(sleep(SILENCE_TIMEOUT)) };
                     let is_worker = identity.as_ref().is_ok_and(|identity| identity.role == Role::Worker);
                     let account_of_tasks = is_worker.then(|| terms.accounts.of(&format!("{name}\ntasks")));
                     let (end, over) = oneshot::channel();
@@ -205,14 +206,14 @@ pub fn network(address: IpAddr) -> IpAddr {
 }
 
 /// Ends a connection, by dropping `end`, once its certificate expires or is revoked. A connection without an identity
-/// ends after `NOBODYS_TIME`.
+/// ends after `ANONYMOUS_LIFETIME`.
 async fn guard(
     identity: Option<Arc<Identity>>,
     mut revoked: watch::Receiver<Revocations>,
     mut end: oneshot::Sender<Infallible>,
 ) {
     let left_s = |identity: &Arc<Identity>| identity.expires_s.saturating_sub(clock::wall_ms() / 1_000).max(0) as u64;
-    let left = identity.as_ref().map_or(NOBODYS_TIME, |identity| Duration::from_secs(left_s(identity)));
+    let left = identity.as_ref().map_or(ANONYMOUS_LIFETIME, |identity| Duration::from_secs(left_s(identity)));
     let mut expires = pin!(sleep(left));
     loop {
         if identity.as_ref().is_some_and(|identity| identity.is_revoked(&revoked.borrow_and_update())) {

@@ -22,7 +22,7 @@ use crate::api::status;
 /// Bytes for all callers together, at most.
 const ALL_BYTES: usize = 512 << 20;
 /// The same at least, so that the largest requests fit.
-const LEAST_BYTES: usize = 128 << 20;
+const MIN_BYTES: usize = 128 << 20;
 /// The fixed overhead that each request is charged.
 const REQUEST_BYTES: usize = 4 << 10;
 
@@ -51,7 +51,7 @@ impl Default for Account {
 impl Accounts {
     /// Accounts that share an eighth of the process's memory.
     pub fn within(memory_bytes: u64) -> Self {
-        let most_bytes = (memory_bytes as usize / 8).clamp(LEAST_BYTES, ALL_BYTES);
+        let most_bytes = (memory_bytes as usize / 8).clamp(MIN_BYTES, ALL_BYTES);
         Self { known: Arc::default(), all: Arc::default(), most_bytes }
     }
 
@@ -96,12 +96,12 @@ impl Account {
 
 /// Bytes that are counted until this is dropped.
 #[derive(Debug)]
-pub struct Held {
+pub struct BudgetGuard {
     account: Arc<Account>,
     bytes: usize,
 }
 
-impl Held {
+impl BudgetGuard {
     /// Charges `bytes` to the account.
     pub fn new(account: &Arc<Account>, bytes: usize) -> Result<Self, Status> {
         if !account.take(bytes) {
@@ -122,7 +122,7 @@ impl Held {
     }
 }
 
-impl Drop for Held {
+impl Drop for BudgetGuard {
     fn drop(&mut self) {
         self.account.give(self.bytes);
     }
@@ -138,10 +138,10 @@ fn full() -> Status {
     )
 }
 
-/// A request on its way in, counted for as long as it isn't whole.
-pub struct Arriving {
+/// An incoming request, which counts against the budget until it is complete.
+pub struct CountedRequest {
     inner: body::Body,
-    held: Held,
+    held: BudgetGuard,
     /// Set for a stream, whose messages are read one by one; any other request is buffered until it is complete.
     framing: Option<Framing>,
 }
@@ -180,14 +180,14 @@ impl Framing {
     }
 }
 
-impl Arriving {
+impl CountedRequest {
     /// Counts a request of this account, which may be a stream of messages.
     pub fn new(inner: body::Body, account: &Arc<Account>, is_stream: bool) -> Result<Self, Status> {
-        Ok(Self { inner, held: Held::new(account, REQUEST_BYTES)?, framing: is_stream.then(Framing::default) })
+        Ok(Self { inner, held: BudgetGuard::new(account, REQUEST_BYTES)?, framing: is_stream.then(Framing::default) })
     }
 }
 
-impl Body for Arriving {
+impl Body for CountedRequest {
     type Data = Bytes;
     type Error = Status;
 
@@ -215,20 +215,20 @@ impl Body for Arriving {
     }
 }
 
-/// An answer on its way out, counted until it has left.
-pub struct Leaving {
+/// An outgoing response, which counts against the budget until it is sent.
+pub struct CountedResponse {
     inner: body::Body,
-    _held: Arc<Held>,
+    _held: Arc<BudgetGuard>,
 }
 
-impl Leaving {
+impl CountedResponse {
     /// Keeps `held` for as long as the answer is here.
-    pub fn new(inner: body::Body, held: Arc<Held>) -> Self {
+    pub fn new(inner: body::Body, held: Arc<BudgetGuard>) -> Self {
         Self { inner, _held: held }
     }
 }
 
-impl Body for Leaving {
+impl Body for CountedResponse {
     type Data = Bytes;
     type Error = Status;
 
@@ -266,8 +266,8 @@ mod tests {
         let (eve, same, ann) = (accounts.of("eve"), accounts.of("eve"), accounts.of("ann"));
         assert!(eve.take(ALL_BYTES / 2) && !same.take(1) && ann.take(ALL_BYTES / 4));
         eve.give(ALL_BYTES / 2);
-        let held = Held::new(&same, 1_000);
-        assert!(held.is_ok() && Held::new(&eve, ALL_BYTES).is_err());
+        let held = BudgetGuard::new(&same, 1_000);
+        assert!(held.is_ok() && BudgetGuard::new(&eve, ALL_BYTES).is_err());
         drop(held);
         ann.give(ALL_BYTES / 4);
         assert_eq!(accounts.all.load(Ordering::Relaxed), 0);

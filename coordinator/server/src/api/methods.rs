@@ -11,7 +11,7 @@ use std::{
 };
 
 use bytes::{Buf, BufMut};
-use coordinator_core::limits::SUBMIT_BYTES;
+use coordinator_core::limits::MAX_SUBMIT_BYTES;
 use proto::{
     codec::{WireCodec, undecodable},
     internal::{call_request, call_response},
@@ -28,10 +28,10 @@ use tonic::{
 use tower::Service;
 
 use self::large_submits::has_many_jobs;
-use super::{Answers, Front, weighed};
+use super::{Answers, Frontend, weighed};
 use crate::api::{routes::Boxed, status};
 
-impl Front {
+impl Frontend {
     /// The service for all streams, and all unary calls that the core answers alone. It reads requests of at most
     /// `most_bytes`, except those with the jobs of a submit.
     pub fn methods(&self, most_bytes: usize) -> Boxed {
@@ -41,7 +41,7 @@ impl Front {
 
 #[derive(Clone)]
 struct Methods {
-    front: Front,
+    front: Frontend,
     most_bytes: usize,
 }
 
@@ -59,7 +59,7 @@ impl Service<http::Request<Body>> for Methods {
         // Each stream, and each call that needs S3, has a function of its own.
         macro_rules! own {
             ($shape:ident $function:ident($asked:ty) -> $answer:ty) => {{
-                struct Handler(Front);
+                struct Handler(Frontend);
                 impl Service<Request<$asked>> for Handler {
                     type Response = Response<$answer>;
                     type Error = Status;
@@ -97,7 +97,7 @@ impl Service<http::Request<Body>> for Methods {
             }
             _ => Box::pin(async move {
                 let Some(method) = method else { return Ok(Status::unimplemented("").into_http::<Body>()) };
-                let most_bytes = if has_many_jobs(method) { SUBMIT_BYTES } else { most_bytes };
+                let most_bytes = if has_many_jobs(method) { MAX_SUBMIT_BYTES } else { most_bytes };
                 let mut grpc = Grpc::new(CallCodec(method)).max_decoding_message_size(most_bytes);
                 Ok(grpc.unary(ToCore(front, method), request).await)
             }),
@@ -106,7 +106,7 @@ impl Service<http::Request<Body>> for Methods {
 }
 
 /// Hands a method's request to the core, and its answer back.
-struct ToCore(Front, Method);
+struct ToCore(Frontend, Method);
 
 impl UnaryService<call_request::Request> for ToCore {
     type Response = call_response::Response;

@@ -10,24 +10,24 @@ use proto::internal::Refusal;
 
 use crate::{
     api::calls::{Delivery, Sink},
-    threads::poison_requests::Asked,
+    threads::poison_requests::RequestRecord,
 };
 
 /// The open calls, shared by the core's thread and the watchdog, which ends calls when the core is stalled.
 ///
 /// No answer is delivered under this lock. That could deadlock with a relay, which opens calls under its own lock.
 #[derive(Default)]
-pub struct OpenCalls(Mutex<HashMap<CallId, Arc<Open>>>);
+pub struct OpenCalls(Mutex<HashMap<CallId, Arc<OpenCall>>>);
 
-struct Open {
+struct OpenCall {
     sink: Sink,
-    asked: Asked,
+    asked: RequestRecord,
 }
 
 impl OpenCalls {
     /// A call arrives.
-    pub fn insert(&self, call: CallId, sink: Sink, asked: Asked) {
-        self.lock().insert(call, Arc::new(Open { sink, asked }));
+    pub fn insert(&self, call: CallId, sink: Sink, asked: RequestRecord) {
+        self.lock().insert(call, Arc::new(OpenCall { sink, asked }));
     }
 
     /// Whether a call waits for an answer still.
@@ -53,7 +53,7 @@ impl OpenCalls {
     }
 
     /// Ends a call on the core's behalf, and passes its request to `tell`. Returns false if the call is already over.
-    pub fn end(&self, call: CallId, refusal: Refusal, tell: impl FnOnce(&Asked)) -> bool {
+    pub fn end(&self, call: CallId, refusal: Refusal, tell: impl FnOnce(&RequestRecord)) -> bool {
         let Some(open) = self.lock().remove(&call) else { return false };
         tell(&open.asked);
         // Delivery may fail if the caller has gone.
@@ -69,7 +69,7 @@ impl OpenCalls {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<CallId, Arc<Open>>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<CallId, Arc<OpenCall>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

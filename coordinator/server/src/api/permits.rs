@@ -15,11 +15,11 @@ pub struct Permits<K>(Arc<Shared<K>>);
 #[derive(Debug)]
 struct Shared<K> {
     most: usize,
-    taken: Mutex<Taken<K>>,
+    taken: Mutex<PermitCounts<K>>,
 }
 
 #[derive(Debug)]
-struct Taken<K> {
+struct PermitCounts<K> {
     all: usize,
     by_name: HashMap<K, usize>,
 }
@@ -38,7 +38,7 @@ impl<K> Clone for Permits<K> {
 }
 
 impl<K> Permits<K> {
-    fn lock(&self) -> MutexGuard<'_, Taken<K>> {
+    fn lock(&self) -> MutexGuard<'_, PermitCounts<K>> {
         // Poisoning is harmless: no code panics while the counts are inconsistent.
         self.0.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -47,7 +47,7 @@ impl<K> Permits<K> {
 impl<K: Eq + Hash + Clone> Permits<K> {
     /// Creates `most` free permits.
     pub fn new(most: usize) -> Self {
-        Self(Arc::new(Shared { most, taken: Mutex::new(Taken { all: 0, by_name: HashMap::new() }) }))
+        Self(Arc::new(Shared { most, taken: Mutex::new(PermitCounts { all: 0, by_name: HashMap::new() }) }))
     }
 
     /// Takes a permit, unless `name` has its share. A name that holds none may take the last free permit.

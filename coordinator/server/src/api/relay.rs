@@ -27,12 +27,12 @@ use tokio::{
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tracing::debug;
 
-pub use service::{Down, RelayedCalls, Relays};
+pub use service::{RelayedCalls, Relays, ReplyChannel};
 
-use self::waiting::Waiting;
+use self::waiting::QueuedFrames;
 use crate::{
     api::{
-        calls::{Answers, Call, Delivery, Way, leader_changed},
+        calls::{AnswerSender, Call, Delivery, LeaderRoute, leader_changed},
         memory_budget::Account,
     },
     cluster::{channels::Channels, leadership::Leadership},
@@ -47,19 +47,19 @@ pub struct Link {
     /// The term of the leader at the other end.
     pub term: u64,
     up: mpsc::UnboundedSender<(RelayUp, usize)>,
-    waiting: Arc<Mutex<Waiting>>,
+    waiting: Arc<Mutex<QueuedFrames>>,
     next: AtomicU64,
-    calls: Mutex<Open>,
+    calls: Mutex<LinkCalls>,
 }
 
 #[derive(Default)]
-struct Open {
-    sinks: HashMap<u64, Answers>,
+struct LinkCalls {
+    sinks: HashMap<u64, AnswerSender>,
     broken: bool,
 }
 
 /// The reason why a call could not be handed to a link.
-pub enum NotSent {
+pub enum RelayError {
     /// The stream is broken. The call is returned, so that it can be routed again.
     Broken(Box<(Caller, call_request::Request)>),
     /// The link's queue is full.
@@ -73,23 +73,23 @@ impl Link {
         caller: Caller,
         request: call_request::Request,
         account: &Arc<Account>,
-    ) -> Result<Call, NotSent> {
+    ) -> Result<Call, RelayError> {
         if !lock(&self.waiting).takes_call() {
-            return Err(NotSent::Full);
+            return Err(RelayError::Full);
         }
         let call = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, answers) = Call::channel(account);
         {
             let mut open = lock(&self.calls);
             if open.broken {
-                return Err(NotSent::Broken(Box::new((caller, request))));
+                return Err(RelayError::Broken(Box::new((caller, request))));
             }
             open.sinks.insert(call, sender);
         }
         let request = Some(CallRequest { request: Some(request) });
         let frame = relay_up::Frame::Open(relay_up::Open { caller: Some(caller), request });
         self.send(call, frame);
-        Ok(Call::new(answers, Way::Relayed { link: Arc::clone(self), call }))
+        Ok(Call::new(answers, LeaderRoute::Relayed { link: Arc::clone(self), call }))
     }
 
     /// Forwards a worker's next message; false if the queue is full.
@@ -195,7 +195,7 @@ pub async fn keep_link(
 
 async fn open(channels: &Channels, leader: u64, term: u64) -> Option<(Arc<Link>, tonic::Streaming<RelayDown>)> {
     let (up, frames) = mpsc::unbounded_channel();
-    let waiting = Arc::<Mutex<Waiting>>::default();
+    let waiting = Arc::<Mutex<QueuedFrames>>::default();
     let counter = Arc::clone(&waiting);
     let frames = UnboundedReceiverStream::new(frames).map(move |(frame, bytes)| {
         lock(&counter).sent(&frame, bytes);

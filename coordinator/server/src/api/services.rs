@@ -10,7 +10,9 @@ use tonic_health::{
 };
 
 use crate::{
-    api::{Front, cluster::Cluster, identities::Identities, routes::Routes, serve::Listeners, status::MESSAGE_BYTES},
+    api::{
+        Frontend, cluster::Cluster, identities::Identities, routes::Routes, serve::Listeners, status::MESSAGE_BYTES,
+    },
     cluster::member::Member,
     exit::Ending,
 };
@@ -24,7 +26,7 @@ pub fn serve(listeners: Listeners, member: &Arc<Member>, ending: &Ending) -> io:
 
 /// The services for clients and workers, with health and reflection.
 fn public(member: &Arc<Member>) -> Result<Routes, tonic_reflection::server::Error> {
-    let front = Front::new(Arc::clone(member));
+    let front = Frontend::new(Arc::clone(member));
     let methods = || front.methods(MESSAGE_BYTES);
     let reporter = HealthReporter::new();
     let health = HealthServer::new(HealthService::from_health_reporter(reporter.clone()));

@@ -7,14 +7,14 @@ use proto::{
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Answers, Front, answers, identity, name_leader};
-use crate::api::calls::Way;
+use super::{Answers, Frontend, answers, identity, name_leader};
+use crate::api::calls::LeaderRoute;
 
 /// Workers of a grid up to this size hold their sessions at the leader itself: a relay less for each start and each end.
 /// Those of larger ones are spread, so that the leader has few connections.
 const FEW_SESSIONS: u64 = 64;
 
-impl Front {
+impl Frontend {
     pub(super) async fn session(
         &self,
         request: Request<Streaming<WorkerMessage>>,
@@ -37,7 +37,7 @@ impl Front {
 }
 
 /// Carries the worker's messages up, until it or the leader's end closes.
-async fn forward(mut messages: Streaming<WorkerMessage>, way: Way, mut closed: oneshot::Receiver<()>) {
+async fn forward(mut messages: Streaming<WorkerMessage>, way: LeaderRoute, mut closed: oneshot::Receiver<()>) {
     loop {
         tokio::select! {
             _ = &mut closed => return,

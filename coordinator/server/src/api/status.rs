@@ -13,7 +13,7 @@ pub const MESSAGE_BYTES: usize = 4 << 20;
 pub const DOMAIN: &str = "millgrid";
 
 /// The retry delay that is sent with a `TOO_OFTEN` refusal.
-const SOON: Duration = Duration::from_millis(500);
+const RATE_LIMIT_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The refusal as a status, with `ErrorInfo{reason, domain, metadata{hint, field}}` in its details.
 pub fn from_refusal(refusal: &Refusal) -> Status {
@@ -42,7 +42,7 @@ fn with_details(code: Code, reason: &str, message: &str, hint: &str, field: &str
     }
     let mut details = ErrorDetails::with_error_info(reason, DOMAIN, metadata);
     if reason == ErrorReason::TooOften.as_str() {
-        details.set_retry_info(Some(SOON));
+        details.set_retry_info(Some(RATE_LIMIT_RETRY_DELAY));
     }
     Status::with_error_details(code, message, details)
 }
@@ -54,7 +54,7 @@ pub fn reason(status: &Status) -> Option<String> {
 
 /// The request is larger than this server reads.
 pub fn too_large() -> Status {
-    let (any, submit) = (MESSAGE_BYTES >> 20, coordinator_core::limits::SUBMIT_BYTES >> 20);
+    let (any, submit) = (MESSAGE_BYTES >> 20, coordinator_core::limits::MAX_SUBMIT_BYTES >> 20);
     let message =
         format!("the request is too large: the limit is {any} MiB, or {submit} MiB for the jobs of one submit");
     refused(Code::InvalidArgument, ErrorReason::MessageTooLarge, &message, "send less in one call", "")

@@ -25,16 +25,16 @@ use tracing::{debug, warn};
 use super::Answers;
 use crate::{
     api::status,
-    bucket::{Bucket, Patience, Trouble},
+    bucket::{Bucket, BucketError, TimeoutProfile},
     config::Config,
 };
 
 /// Bytes of one piece.
 const PIECE: usize = 64 << 10;
 /// The most bytes that are read of a bundle's index or of a log's hashes.
-const INDEX: u64 = crate::bucket::MOST_BYTES;
+const INDEX: u64 = crate::bucket::MAX_BYTES;
 /// Tries, and the delay between them, for a missing object: a bundle arrives about a second after the task's end.
-const TRIES: u32 = 12;
+const MAX_TRIES: u32 = 12;
 const RETRY_DELAY: Duration = Duration::from_millis(300);
 /// Reads stored logs from the grid's bucket.
 pub struct Stored {
@@ -43,7 +43,7 @@ pub struct Stored {
 
 /// The reason why a stored log can't be sent.
 #[derive(Debug, thiserror::Error)]
-enum Missing {
+enum StoredLogError {
     /// The object doesn't exist, or not yet.
     #[error("no such object")]
     Absent,
@@ -85,7 +85,7 @@ impl Stored {
     /// Reads below `config.grid_prefix`. Connects on first use, and counts its errors with those of `own`.
     pub fn new(config: &Config, own: &Bucket) -> Self {
         // Timeouts are short, so that a reader soon learns that S3 doesn't answer, and retries.
-        Self { bucket: Bucket::new(config, Patience::Caller).counted_with(own) }
+        Self { bucket: Bucket::new(config, TimeoutProfile::Caller).counted_with(own) }
     }
 
     /// The pieces of a log that its caller asked for; what is not to be found counts as lost.
@@ -98,7 +98,7 @@ impl Stored {
         Box::pin(ReceiverStream::new(receiver))
     }
 
-    async fn send(&self, log: &StoredLog, sender: &Sender) -> Result<(), Missing> {
+    async fn send(&self, log: &StoredLog, sender: &Sender) -> Result<(), StoredLogError> {
         let attempt = log.attempt.unwrap_or_default();
         let asked = log.stream();
         for (stream, length, offset) in [
@@ -116,14 +116,14 @@ impl Stored {
             let piece = Piece { stream, attempt: attempt.attempt, length, from: from.min(length) };
             let at = match self.send_stream(log, &piece, sender).await {
                 Ok(at) => at,
-                Err(Missing::Gone) => return Err(Missing::Gone),
-                Err(Missing::Absent) => piece.from,
+                Err(StoredLogError::Gone) => return Err(StoredLogError::Gone),
+                Err(StoredLogError::Absent) => piece.from,
                 Err(missing) => {
                     let (code, hint) = match missing {
-                        Missing::NoStore => {
+                        StoredLogError::NoStore => {
                             (Code::FailedPrecondition, "set `grid_prefix` in the configuration of the coordinators")
                         }
-                        Missing::Altered(_) => {
+                        StoredLogError::Altered(_) => {
                             (Code::DataLoss, "it was overwritten or is corrupt; `millgrid retry` runs the task again")
                         }
                         _ => (
@@ -134,7 +134,7 @@ impl Stored {
                     warn!(%missing, below = self.bucket.url(""), "can't read a stored log");
                     let reason = if code == Code::DataLoss { ErrorReason::LogAltered } else { ErrorReason::LogStore };
                     let refused = status::refused(code, reason, &missing.to_string(), hint, "");
-                    sender.send(Err(refused)).await.map_err(|_| Missing::Gone)?;
+                    sender.send(Err(refused)).await.map_err(|_| StoredLogError::Gone)?;
                     return Ok(());
                 }
             };
@@ -146,13 +146,13 @@ impl Stored {
                 lost_bytes: length - at,
                 end: true,
             };
-            sender.send(Ok(last)).await.map_err(|_| Missing::Gone)?;
+            sender.send(Ok(last)).await.map_err(|_| StoredLogError::Gone)?;
         }
         Ok(())
     }
 
     /// Sends the stored bytes of one stream, and returns the offset reached.
-    async fn send_stream(&self, log: &StoredLog, piece: &Piece, sender: &Sender) -> Result<u64, Missing> {
+    async fn send_stream(&self, log: &StoredLog, piece: &Piece, sender: &Sender) -> Result<u64, StoredLogError> {
         if piece.from >= piece.length {
             return Ok(piece.from);
         }
@@ -165,11 +165,11 @@ impl Stored {
             let length = CHUNK.min(end - chunk * CHUNK);
             let wanted = range(place.begin.saturating_add(chunk * CHUNK), length);
             let (bytes, _) = match self.get_when_there(&place.key, &wanted).await {
-                Err(Missing::Absent) => break,
+                Err(StoredLogError::Absent) => break,
                 read => read?,
             };
             if place.hashes.as_ref().is_some_and(|hashes| !is_chunk(hashes, chunk, &bytes)) {
-                return Err(Missing::Altered(place.key));
+                return Err(StoredLogError::Altered(place.key));
             }
             let bytes = bytes.slice(bytes.len().min((at - chunk * CHUNK) as usize)..);
             if bytes.is_empty() {
@@ -184,14 +184,14 @@ impl Stored {
                     lost_bytes: 0,
                     end: false,
                 };
-                sender.send(Ok(response)).await.map_err(|_| Missing::Gone)?;
+                sender.send(Ok(response)).await.map_err(|_| StoredLogError::Gone)?;
                 at += data.len() as u64;
             }
         }
         Ok(at)
     }
 
-    async fn locate(&self, log: &StoredLog, piece: &Piece) -> Result<LogLocation, Missing> {
+    async fn locate(&self, log: &StoredLog, piece: &Piece) -> Result<LogLocation, StoredLogError> {
         let attempt = log.attempt.unwrap_or_default();
         if log.bundle == 0 {
             let key = stream_key(log.session, &attempt, piece.stream);
@@ -211,14 +211,14 @@ impl Stored {
         let (tail, size) = self.get_when_there(&key, &format!("bytes=-{}", bundle::TAIL)).await?;
         let index = match bundle::index(&tail, size) {
             Some(bundle::Index::Here(index)) => index,
-            Some(bundle::Index::At { length, .. }) if length > INDEX => return Err(Missing::Altered(key)),
+            Some(bundle::Index::At { length, .. }) if length > INDEX => return Err(StoredLogError::Altered(key)),
             Some(bundle::Index::At { offset, length }) => {
                 let (bytes, _) = self.get(&key, &range(offset, length)).await?;
-                bundle::parse(&bytes).ok_or(Missing::Absent)?
+                bundle::parse(&bytes).ok_or(StoredLogError::Absent)?
             }
-            None => return Err(Missing::Absent),
+            None => return Err(StoredLogError::Absent),
         };
-        let (begin, length) = bundle::find(&index, &attempt, piece.stream).ok_or(Missing::Absent)?;
+        let (begin, length) = bundle::find(&index, &attempt, piece.stream).ok_or(StoredLogError::Absent)?;
         let hashes = match log.log_proof.is_empty() {
             true => None,
             false => Some(proven(log, piece.stream, bundle::hashes(&index, &attempt), &key)?),
@@ -227,23 +227,23 @@ impl Stored {
     }
 
     /// The time index of one stream of a long log.
-    async fn times(&self, log: &StoredLog, stream: LogStream) -> Result<Vec<times::Mark>, Missing> {
+    async fn times(&self, log: &StoredLog, stream: LogStream) -> Result<Vec<times::Mark>, StoredLogError> {
         if log.since_ms == 0 {
             return Ok(Vec::new());
         }
         let key = times_key(log.session, &log.attempt.unwrap_or_default(), stream);
         match self.get(&key, &range(0, times::STORED_BYTES)).await {
-            Err(Missing::Absent) => Ok(Vec::new()),
+            Err(StoredLogError::Absent) => Ok(Vec::new()),
             read => Ok(times::parse(&read?.0)),
         }
     }
 
-    async fn get_when_there(&self, key: &str, range: &str) -> Result<(Bytes, u64), Missing> {
+    async fn get_when_there(&self, key: &str, range: &str) -> Result<(Bytes, u64), StoredLogError> {
         let mut tries = 1;
         loop {
             match self.get(key, range).await {
                 // Only a missing object is retried here; the S3 client retries other failures.
-                Err(Missing::Absent) if tries < TRIES => {
+                Err(StoredLogError::Absent) if tries < MAX_TRIES => {
                     debug!(key, "a log isn't there yet");
                     tries += 1;
                     sleep(RETRY_DELAY).await;
@@ -254,23 +254,23 @@ impl Stored {
     }
 
     /// The bytes, and the size of the whole object.
-    async fn get(&self, key: &str, range: &str) -> Result<(Bytes, u64), Missing> {
+    async fn get(&self, key: &str, range: &str) -> Result<(Bytes, u64), StoredLogError> {
         let read = self.bucket.get_range(key, range).await;
         let object = read.map_err(|trouble| match trouble {
-            Trouble::Absent => Missing::Absent,
-            Trouble::NoBucket => Missing::NoStore,
-            trouble => Missing::Refused(trouble.to_string()),
+            BucketError::Absent => StoredLogError::Absent,
+            BucketError::NoBucket => StoredLogError::NoStore,
+            trouble => StoredLogError::Refused(trouble.to_string()),
         })?;
         Ok((object.bytes, object.size))
     }
 }
 
 /// Verifies the chunk hashes of both streams against the attempt's proof, and returns those of `stream`.
-fn proven(log: &StoredLog, stream: LogStream, hashes: Bytes, key: &str) -> Result<Bytes, Missing> {
+fn proven(log: &StoredLog, stream: LogStream, hashes: Bytes, key: &str) -> Result<Bytes, StoredLogError> {
     let (stdout, stderr) = (log.stdout_bytes, log.stderr_bytes);
     let whole = hashes_len(stdout) + hashes_len(stderr) == hashes.len() as u64;
     if !whole || proof(&log.attempt.unwrap_or_default(), stdout, stderr, &hashes) != *log.log_proof {
-        return Err(Missing::Altered(key.to_owned()));
+        return Err(StoredLogError::Altered(key.to_owned()));
     }
     let border = hashes_len(stdout) as usize;
     Ok(if stream == LogStream::Stdout { hashes.slice(..border) } else { hashes.slice(border..) })

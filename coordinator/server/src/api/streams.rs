@@ -10,7 +10,7 @@ use tokio::{sync::oneshot, time::sleep};
 use tonic::Streaming;
 
 use super::{Answers, answers};
-use crate::api::calls::{Call, Way};
+use crate::api::calls::{Call, LeaderRoute};
 
 /// The retry pause while the queue to the leader is full. Nothing is read from the client meanwhile.
 const NO_ROOM: Duration = Duration::from_millis(2);
@@ -27,7 +27,7 @@ pub fn serve(messages: Streaming<StreamJobsRequest>, mut call: Call) -> Answers<
 
 /// Carries the client's messages up, until it breaks off or the leader's end closes. A client that has half-closed
 /// still gets its answers.
-async fn forward(mut messages: Streaming<StreamJobsRequest>, way: Way, mut closed: oneshot::Receiver<()>) {
+async fn forward(mut messages: Streaming<StreamJobsRequest>, way: LeaderRoute, mut closed: oneshot::Receiver<()>) {
     loop {
         let message = tokio::select! {
             _ = &mut closed => return,

@@ -26,11 +26,11 @@ use crate::{api::status, config::Config};
 /// Credentials live for an hour, and are handed out for the first half of it.
 const REUSE: Duration = Duration::from_secs(1_800);
 /// A failure is cached for this long, so that a thousand workers make one request to AWS.
-const PAUSE: Duration = Duration::from_secs(2);
+const FAILURE_CACHE_TTL: Duration = Duration::from_secs(2);
 /// Timeout of a request to AWS; a worker waits longer.
-const PATIENCE: Duration = Duration::from_secs(8);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// Sessions that are kept.
-const MOST_SESSIONS: usize = 4_096;
+const MAX_SESSIONS: usize = 4_096;
 /// The bound of AWS on a session policy (docs.aws.amazon.com/STS/latest/APIReference/API_AssumeRole.html).
 const POLICY_BYTES: usize = 2_048;
 
@@ -73,7 +73,7 @@ impl Broker {
         // A caller who hangs up must not be able to have AWS asked again and again.
         let asking = tokio::spawn(async move {
             let answer = self.assume(&owner, &policy).await;
-            *session = Some((Instant::now() + if answer.is_ok() { REUSE } else { PAUSE }, answer.clone()));
+            *session = Some((Instant::now() + if answer.is_ok() { REUSE } else { FAILURE_CACHE_TTL }, answer.clone()));
             answer
         });
         asking.await.map_err(|_| status::internal("the request to AWS was stopped"))?
@@ -81,7 +81,7 @@ impl Broker {
 
     fn session(&self, owner: &str, policy: &str) -> Arc<Session> {
         let mut sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
-        if sessions.len() > MOST_SESSIONS {
+        if sessions.len() > MAX_SESSIONS {
             sessions.clear();
         }
         Arc::clone(sessions.entry((owner.to_owned(), policy.to_owned())).or_default())
@@ -92,8 +92,9 @@ impl Broker {
             let role = self.role.get_or_init(|| Role::new(self.arn.clone(), self.access.clone())).await;
             role.assume(&session_name(owner), policy).await.map_err(|error| not_assumed(&error))
         };
-        let assumed =
-            timeout(PATIENCE, assumed).await.map_err(|_| no_credentials(Code::Unavailable, "no answer in time"))??;
+        let assumed = timeout(REQUEST_TIMEOUT, assumed)
+            .await
+            .map_err(|_| no_credentials(Code::Unavailable, "no answer in time"))??;
         Ok(Credentials {
             access_key_id: assumed.access_key_id,
             secret_access_key: assumed.secret_access_key,

@@ -21,7 +21,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use crate::{
     clock,
     cluster::member::random,
-    config::{Config, Invalid},
+    config::{Config, InvalidConfigError},
 };
 
 /// A certificate is good from a little earlier on, for machines whose clocks are behind: by this, or by a tenth of its
@@ -38,13 +38,13 @@ pub struct Issuer {
 }
 
 /// Refuses a public key (DER) that can't be signed.
-pub fn check_key(public_key: &[u8]) -> Result<(), NotIssued> {
-    SubjectPublicKeyInfo::from_der(public_key).map(|_| ()).map_err(NotIssued::Key)
+pub fn check_key(public_key: &[u8]) -> Result<(), IssueError> {
+    SubjectPublicKeyInfo::from_der(public_key).map(|_| ()).map_err(IssueError::Key)
 }
 
 /// The failure to issue a certificate.
 #[derive(Debug, thiserror::Error)]
-pub enum NotIssued {
+pub enum IssueError {
     /// The public key is malformed or of an unsupported type.
     #[error("the public key can't be used: {0}")]
     Key(rcgen::Error),
@@ -58,7 +58,7 @@ pub enum NotIssued {
 
 impl Issuer {
     /// Reads the files that `config` names; nothing where it names none.
-    pub fn load(config: &Config) -> Result<Option<Self>, Invalid> {
+    pub fn load(config: &Config) -> Result<Option<Self>, InvalidConfigError> {
         let (Some(cert), Some(key)) = (&config.issuer_cert, &*config.issuer_key) else { return Ok(None) };
         let pem = read("issuer_cert", cert)?;
         let der =
@@ -87,14 +87,14 @@ impl Issuer {
     }
 
     /// Signs a certificate that says who `caller` is, for this public key (DER).
-    pub fn issue(&self, caller: &Caller, public_key: &[u8]) -> Result<IssuedCertificate, NotIssued> {
-        let key = SubjectPublicKeyInfo::from_der(public_key).map_err(NotIssued::Key)?;
+    pub fn issue(&self, caller: &Caller, public_key: &[u8]) -> Result<IssuedCertificate, IssueError> {
+        let key = SubjectPublicKeyInfo::from_der(public_key).map_err(IssueError::Key)?;
         let now_s = clock::wall_ms() / 1_000;
         let until_s = caller.grant.as_ref().map_or(0, |grant| grant.until_s);
         let ends = [now_s + self.life.as_secs() as i64, self.expires_s, if until_s > 0 { until_s } else { i64::MAX }];
         let end_s = ends.into_iter().min().unwrap_or_default();
         if end_s <= now_s {
-            return Err(NotIssued::Over(if until_s > 0 && until_s <= now_s {
+            return Err(IssueError::Over(if until_s > 0 && until_s <= now_s {
                 "your authentication is too old: log in again"
             } else {
                 "this coordinator's issuing authority has expired: issue another with `millgrid cluster issue-cert`"
@@ -103,7 +103,7 @@ impl Issuer {
         let mut params = CertificateParams::default();
         let unit = if caller.role() == Role::Worker { "worker" } else { "client" };
         params.distinguished_name = subject(unit, &caller.name);
-        params.subject_alt_names = vec![grant_name(caller.grant.as_ref()).map_err(NotIssued::Certificate)?];
+        params.subject_alt_names = vec![grant_name(caller.grant.as_ref()).map_err(IssueError::Certificate)?];
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
@@ -112,7 +112,7 @@ impl Issuer {
         let backdated_s = BACKDATED_S.min(self.life.as_secs() as i64 / 10);
         params.not_before = epoch + Duration::from_secs((now_s - backdated_s).max(0) as u64);
         params.not_after = epoch + Duration::from_secs(end_s as u64);
-        let certificate = params.signed_by(&key, &self.authority).map_err(NotIssued::Certificate)?;
+        let certificate = params.signed_by(&key, &self.authority).map_err(IssueError::Certificate)?;
         Ok(IssuedCertificate {
             chain: certificate.pem() + &self.pem,
             name: caller.name.clone(),
@@ -134,12 +134,12 @@ pub(crate) fn subject(unit: &str, name: &str) -> DistinguishedName {
     subject
 }
 
-fn read(field: &'static str, path: &Path) -> Result<String, Invalid> {
+fn read(field: &'static str, path: &Path) -> Result<String, InvalidConfigError> {
     fs::read_to_string(path).map_err(|error| unusable(field, path, &error))
 }
 
-fn unusable(field: &'static str, path: &Path, why: &dyn std::fmt::Display) -> Invalid {
-    Invalid::Value {
+fn unusable(field: &'static str, path: &Path, why: &dyn std::fmt::Display) -> InvalidConfigError {
+    InvalidConfigError::Value {
         field,
         problem: format!("{} can't be used: {why}", path.display()),
         hint: "make both with `millgrid cluster issue-cert --role issuer`",

@@ -12,10 +12,10 @@ use tonic::{Code, body::Body, codegen::http};
 use crate::{
     api::{
         listener::Peer,
-        memory_budget::{Arriving, Held, Leaving},
+        memory_budget::{BudgetGuard, CountedRequest, CountedResponse},
         status,
     },
-    identity::{Identity, Unidentified},
+    identity::{Identity, IdentityError},
 };
 
 const CLIENTS: &[Role] = &[Role::Client];
@@ -103,7 +103,7 @@ pub(crate) fn admit(mut request: http::Request<Body>) -> Result<http::Request<Bo
     let Some(account) = account else { return Ok(request) };
     request.extensions_mut().insert(Arc::clone(&account));
     let (parts, body) = request.into_parts();
-    let arriving = Arriving::new(body, &account, STREAMS.contains(&parts.uri.path()))?;
+    let arriving = CountedRequest::new(body, &account, STREAMS.contains(&parts.uri.path()))?;
     Ok(http::Request::from_parts(parts, Body::new(arriving)))
 }
 
@@ -113,8 +113,8 @@ pub(crate) fn finish(mut response: http::Response<Body>) -> http::Response<Body>
     if response.headers().get("grpc-status").is_some_and(|code| code == "11") {
         return status::too_large().into_http();
     }
-    match response.extensions_mut().remove::<Arc<Held>>() {
-        Some(held) => response.map(|body| Body::new(Leaving::new(body, held))),
+    match response.extensions_mut().remove::<Arc<BudgetGuard>>() {
+        Some(held) => response.map(|body| Body::new(CountedResponse::new(body, held))),
         None => response,
     }
 }
@@ -132,7 +132,7 @@ fn authorize(request: &http::Request<Body>) -> Result<(Arc<Identity>, Option<Att
     };
     let peer = request.extensions().get::<Peer>().ok_or_else(|| unauthenticated("unknown connection"))?;
     let path = request.uri().path();
-    if peer.identity == Err(Unidentified::None) && path == ISSUE_CERTIFICATE {
+    if peer.identity == Err(IdentityError::None) && path == ISSUE_CERTIFICATE {
         return Ok((Arc::new(Identity::of_nobody()), None));
     }
     let identity = peer.identity.clone().map_err(|why| unauthenticated(&why.to_string()))?;

@@ -26,16 +26,16 @@ use crate::{
     auth::issuing::Issuer,
     clock,
     cluster::channels::Dials,
-    config::{Config, Invalid},
-    identity::{Identity, Unidentified, identify, identify_chain},
+    config::{Config, InvalidConfigError},
+    identity::{Identity, IdentityError, identify, identify_chain},
 };
 
 /// Warnings about a certificate's expiry begin this many seconds before it.
-const SOON_S: i64 = 14 * 86_400;
+const EXPIRY_WARNING_S: i64 = 14 * 86_400;
 /// Interval between warnings about expiry.
 const DAY: Duration = Duration::from_secs(86_400);
 /// Interval between checks for changed certificate files.
-const LOOK: Duration = Duration::from_secs(1);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// This process's certificate and trusted authorities. Changes to their files apply to the next connection.
 #[derive(Clone)]
@@ -91,7 +91,7 @@ impl Tls {
     }
 
     /// The identity of the peer that presented this chain in a handshake.
-    pub fn identify(&self, chain: &[CertificateDer<'_>]) -> Result<Identity, Unidentified> {
+    pub fn identify(&self, chain: &[CertificateDer<'_>]) -> Result<Identity, IdentityError> {
         identify_chain(chain, |authorities| {
             self.loaded().roots.verify_client_cert(&chain[0], authorities, UnixTime::now()).is_ok()
         })
@@ -151,7 +151,7 @@ impl Tls {
                     warn_of_end(cert, issuer.expires_s());
                 }
             }
-            sleep(LOOK);
+            sleep(RELOAD_INTERVAL);
             self.renew_if_due(&config);
             let before = self.loaded();
             let changed = Pems::read(&config).and_then(|pems| {
@@ -175,18 +175,18 @@ impl Tls {
 }
 
 /// Reads the files that `config` names and makes sure that they are this member's.
-pub fn load(config: &Config) -> Result<Tls, Invalid> {
+pub fn load(config: &Config) -> Result<Tls, InvalidConfigError> {
     Ok(Tls(Arc::new(RwLock::new(Arc::new(Loaded::new(config, Pems::read(config)?, 0)?)))))
 }
 
 impl Pems {
-    fn read(config: &Config) -> Result<Self, Invalid> {
+    fn read(config: &Config) -> Result<Self, InvalidConfigError> {
         Ok(Self { ca: read("ca", &config.ca)?, cert: read("cert", &config.cert)?, key: read("key", &config.key)? })
     }
 }
 
 impl Loaded {
-    fn new(config: &Config, pems: Pems, edition: u64) -> Result<Self, Invalid> {
+    fn new(config: &Config, pems: Pems, edition: u64) -> Result<Self, InvalidConfigError> {
         let (mut roots, mut root_expires_s) = (RootCertStore::empty(), i64::MAX);
         for authority in certificates("ca", &config.ca, &pems.ca)? {
             let (_, parsed) = parse_x509_certificate(&authority).map_err(|error| unusable("ca", &config.ca, &error))?;
@@ -210,7 +210,7 @@ impl Loaded {
                 })
                 .map_err(|error| unusable("key", &config.key, &error))?;
             server.alpn_protocols = vec![protocol.to_vec()];
-            Ok::<_, Invalid>(TlsAcceptor::from(Arc::new(server)))
+            Ok::<_, InvalidConfigError>(TlsAcceptor::from(Arc::new(server)))
         };
         let demanding = verifier(|builder| builder)?;
         Ok(Self {
@@ -236,19 +236,19 @@ fn warn_of_end(cert: &Path, expires_s: i64) {
     let (cert, hint) = (cert.display(), "issue one with `millgrid cluster issue-cert`, and put it in its place");
     if left_s <= 0 {
         error!("the certificate {cert} has expired: nobody accepts it any more; {hint}");
-    } else if left_s < SOON_S {
+    } else if left_s < EXPIRY_WARNING_S {
         warn!("the certificate {cert} ends in {} days; {hint}", left_s / 86_400);
     }
 }
 
 /// Makes sure that the certificate is this member's.
-fn check_own(config: &Config, chain: &[CertificateDer<'static>]) -> Result<(), Invalid> {
+fn check_own(config: &Config, chain: &[CertificateDer<'static>]) -> Result<(), InvalidConfigError> {
     let identity =
         identify(chain.first().map(AsRef::as_ref)).map_err(|error| unusable("cert", &config.cert, &error))?;
     if identity.role == Role::Coordinator && identity.name == config.name {
         return Ok(());
     }
-    Err(Invalid::Value {
+    Err(InvalidConfigError::Value {
         field: "cert",
         problem: format!(
             "{} is of {} `{}`, not of the coordinator `{}`",
@@ -261,18 +261,22 @@ fn check_own(config: &Config, chain: &[CertificateDer<'static>]) -> Result<(), I
     })
 }
 
-fn certificates(field: &'static str, path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Invalid> {
+fn certificates(
+    field: &'static str,
+    path: &Path,
+    pem: &[u8],
+) -> Result<Vec<CertificateDer<'static>>, InvalidConfigError> {
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let certificates = read.map_err(|error| unusable(field, path, &error))?;
     if certificates.is_empty() { Err(unusable(field, path, &"no certificate in it")) } else { Ok(certificates) }
 }
 
-fn read(field: &'static str, path: &Path) -> Result<Vec<u8>, Invalid> {
+fn read(field: &'static str, path: &Path) -> Result<Vec<u8>, InvalidConfigError> {
     std::fs::read(path).map_err(|error| unusable(field, path, &error))
 }
 
-fn unusable(field: &'static str, path: &Path, why: &dyn fmt::Display) -> Invalid {
-    Invalid::Value {
+fn unusable(field: &'static str, path: &Path, why: &dyn fmt::Display) -> InvalidConfigError {
+    InvalidConfigError::Value {
         field,
         problem: format!("{} can't be used: {why}", path.display()),
         hint: "give the path of a readable PEM file",

@@ -11,36 +11,36 @@ use std::collections::BTreeMap;
 use coordinator_core::replay;
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::v1::Member;
-use replication::{DataDirectory, Failure, Founding, LogSettings};
-use scheduler::{Given, Segment, State};
+use replication::{DataDirectory, LogSettings, NewCluster, ReplicaError};
+use scheduler::{HighestIds, Segment, State};
 use tonic::transport::ClientTlsConfig;
 
 use self::checks::{Position, Predecessor, newer_backups, refuse_living};
-pub use self::summary::Begun;
+pub use self::summary::RestoreSummary;
 use crate::{
     auth::tls,
     backup::{self, Manifest},
-    bucket::{Bucket, Patience, Trouble},
+    bucket::{Bucket, BucketError, TimeoutProfile},
     clock,
     cluster::{
         member::{HISTORY, draw_cluster_id, draw_id},
         prefix_lock::{self, Claim},
     },
-    config::{Config, Invalid},
+    config::{Config, InvalidConfigError},
     exit::Exit,
     history::{Expected, Files},
     threads::snapshots,
 };
 
 /// Segments that are fetched at one time.
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT_FETCHES: usize = 8;
 
 /// The most skipped backups that a claim remembers.
 const MAX_SKIPPED_BACKUPS: usize = 16;
 
 /// The failure of a restore or recovery. It changes nothing, so the command can be repeated.
 #[derive(Debug, thiserror::Error)]
-pub enum NotBegun {
+pub enum RestoreError {
     /// An argument or a precondition is wrong.
     #[error("{0}")]
     Refused(String),
@@ -50,48 +50,48 @@ pub enum NotBegun {
         /// The location that was to be read or written.
         place: String,
         /// The request's error.
-        trouble: Trouble,
+        trouble: BucketError,
     },
     /// The local disk failed.
     #[error(transparent)]
-    Disk(#[from] Failure),
+    Disk(#[from] ReplicaError),
     /// The configuration is invalid.
     #[error(transparent)]
-    Configuration(#[from] Invalid),
+    Configuration(#[from] InvalidConfigError),
 }
 
-impl NotBegun {
+impl RestoreError {
     /// The exit status for this error.
     pub fn exit(&self) -> Exit {
         match self {
-            NotBegun::Disk(failure) => Exit::of(failure),
-            NotBegun::Configuration(_) => Exit::Configuration,
-            NotBegun::Refused(_) | NotBegun::Bucket { .. } => Exit::Failed,
+            RestoreError::Disk(failure) => Exit::of(failure),
+            RestoreError::Configuration(_) => Exit::Configuration,
+            RestoreError::Refused(_) | RestoreError::Bucket { .. } => Exit::Failed,
         }
     }
 }
 
 /// Begins a grid with the state of a backup.
-pub async fn restore(config: &Config, from: &str) -> Result<Begun, NotBegun> {
+pub async fn restore(config: &Config, from: &str) -> Result<RestoreSummary, RestoreError> {
     let tls = tls::load(config)?.client();
     let directory = DataDirectory::open(&config.data_dir, &config.name, draw_id())?;
     if let Some(record) = directory.bootstrap_record() {
         let (path, cluster) = (config.data_dir.display(), &record.cluster_id);
-        return Err(NotBegun::Refused(format!(
+        return Err(RestoreError::Refused(format!(
             "{path} holds a member of cluster {cluster}: move it away, or set `data_dir` to an empty directory"
         )));
     }
     let (bucket, name) = locate(config, from).await?;
     let trouble = |place: &str| {
         let place = bucket.url(place);
-        move |trouble| NotBegun::Bucket { place, trouble }
+        move |trouble| RestoreError::Bucket { place, trouble }
     };
     let place = format!("backups/{name}");
     let manifest = match backup::read(&bucket, &name).await {
-        Err(Trouble::Absent) => {
+        Err(BucketError::Absent) => {
             let (url, folder) = (bucket.url(&place), bucket.url("backups/"));
             let hint = "use `latest`, or a name from `millgrid cluster backup ls`";
-            return Err(NotBegun::Refused(format!(
+            return Err(RestoreError::Refused(format!(
                 "--from: {url} doesn't exist; {hint} or from a listing of {folder}"
             )));
         }
@@ -102,11 +102,11 @@ pub async fn restore(config: &Config, from: &str) -> Result<Begun, NotBegun> {
         let key = manifest.piece_key(hash);
         let piece = bucket.get(&key).await.map_err(trouble(&key))?.bytes;
         if *hash != blake3::hash(&piece).to_string() {
-            return Err(NotBegun::Refused(format!("{} is corrupt; restore another backup", bucket.url(&key))));
+            return Err(RestoreError::Refused(format!("{} is corrupt; restore another backup", bucket.url(&key))));
         }
         content.extend_from_slice(&piece);
     }
-    let unreadable = |why| NotBegun::Refused(format!("the state of the backup can't be read: {why}"));
+    let unreadable = |why| RestoreError::Refused(format!("the state of the backup can't be read: {why}"));
     let state = snapshots::decode(&content.into()).map_err(unreadable)?;
     let files = Files::open(&config.data_dir.join(HISTORY), None)?;
     let lost = fetch_history(&bucket, &manifest, &state, &files).await?;
@@ -118,18 +118,26 @@ pub async fn restore(config: &Config, from: &str) -> Result<Begun, NotBegun> {
     add_skipped_before(&bucket, &mut skipped).await.map_err(trouble("cluster"))?;
     skipped.retain(|url| *url != bucket.url(&manifest.key()));
     let founding = founding(config, &members, manifest.index, manifest.term);
-    begin(config, &tls, directory, state, founding, Begun { source, lost, skipped, ..Begun::default() }).await
+    begin(
+        config,
+        &tls,
+        directory,
+        state,
+        founding,
+        RestoreSummary { source, lost, skipped, ..RestoreSummary::default() },
+    )
+    .await
 }
 
 /// Begins a grid with what one of its disks holds: the last snapshot, and all of the log behind it.
 ///
 /// Refuses if a backup has writes that the disk lacks, or if that can't be ruled out, unless `ignore_newer_backup` is set.
-pub async fn recover(config: &Config, ignore_newer_backup: bool) -> Result<Begun, NotBegun> {
+pub async fn recover(config: &Config, ignore_newer_backup: bool) -> Result<RestoreSummary, RestoreError> {
     let tls = tls::load(config)?.client();
     let directory = DataDirectory::open(&config.data_dir, &config.name, draw_id())?;
     let path = config.data_dir.display().to_string();
     let Some(record) = directory.bootstrap_record().cloned() else {
-        return Err(NotBegun::Refused(format!(
+        return Err(RestoreError::Refused(format!(
             "{path} holds no coordinator's data; run `recover` on a coordinator that still has its disk, or if none \
              has, `restore --from latest`"
         )));
@@ -143,7 +151,7 @@ pub async fn recover(config: &Config, ignore_newer_backup: bool) -> Result<Begun
     let index = recovered.last_index();
     let position = Position { cluster_id: &record.cluster_id, index, term: recovered.term(index).unwrap_or_default() };
     let skipped = compare_with_backups(config, &position, ignore_newer_backup).await?;
-    let unreadable = |why: String| NotBegun::Refused(format!("what {path} holds can't be read: {why}"));
+    let unreadable = |why: String| RestoreError::Refused(format!("what {path} holds can't be read: {why}"));
     let files = std::sync::Mutex::new(files);
     let mut state = match &recovered.snapshot {
         Some(metadata) => snapshots::load(&files, metadata).map_err(|why| unreadable(why.to_string()))?,
@@ -160,7 +168,7 @@ pub async fn recover(config: &Config, ignore_newer_backup: bool) -> Result<Begun
     }
     if state.rules_version() > config.newest_rules {
         let rules = state.rules_version();
-        return Err(NotBegun::Refused(format!(
+        return Err(RestoreError::Refused(format!(
             "the grid uses rules version {rules}; run the release that it used, or a newer one"
         )));
     }
@@ -169,17 +177,25 @@ pub async fn recover(config: &Config, ignore_newer_backup: bool) -> Result<Begun
     let source =
         format!("the data of cluster {} in {path}; the old files are in its subdirectory `former`", record.cluster_id);
     let founding = founding(config, &members, recovered.last_index().max(1), recovered.hard_state.term);
-    begin(config, &tls, directory, state, founding, Begun { source, lost, skipped, ..Begun::default() }).await
+    begin(
+        config,
+        &tls,
+        directory,
+        state,
+        founding,
+        RestoreSummary { source, lost, skipped, ..RestoreSummary::default() },
+    )
+    .await
 }
 
 /// Refuses a disk that is behind a backup, unless told to ignore that. Returns the backups that the new cluster lacks.
-async fn compare_with_backups(config: &Config, disk: &Position<'_>, ignore: bool) -> Result<Vec<String>, NotBegun> {
-    let bucket = Bucket::new(config, Patience::Caller);
+async fn compare_with_backups(config: &Config, disk: &Position<'_>, ignore: bool) -> Result<Vec<String>, RestoreError> {
+    let bucket = Bucket::new(config, TimeoutProfile::Caller);
     let mut skipped = match newer_backups(&bucket, disk).await {
         Ok(newer) => newer,
         Err(_) if ignore => Vec::new(),
         Err(trouble) => {
-            return Err(NotBegun::Refused(format!(
+            return Err(RestoreError::Refused(format!(
                 "can't check {} for a backup that is newer than this disk: {trouble}; fix the access to S3, or pass \
                  --ignore-newer-backup",
                 bucket.url("backups/")
@@ -187,21 +203,21 @@ async fn compare_with_backups(config: &Config, disk: &Position<'_>, ignore: bool
         }
     };
     if let Some(newer) = skipped.first().filter(|_| !ignore) {
-        return Err(NotBegun::Refused(format!(
+        return Err(RestoreError::Refused(format!(
             "the backup {newer} has writes that this disk lacks; move {} away and run `millgrid-coordinator restore \
              --from {newer}`, or pass --ignore-newer-backup to lose those writes",
             config.data_dir.display()
         )));
     }
     if bucket.is_set() {
-        let failed = |trouble| NotBegun::Bucket { place: bucket.url("cluster"), trouble };
+        let failed = |trouble| RestoreError::Bucket { place: bucket.url("cluster"), trouble };
         add_skipped_before(&bucket, &mut skipped).await.map_err(failed)?;
     }
     Ok(skipped)
 }
 
 /// Adds the backups that earlier recoveries skipped.
-async fn add_skipped_before(bucket: &Bucket, skipped: &mut Vec<String>) -> Result<(), Trouble> {
+async fn add_skipped_before(bucket: &Bucket, skipped: &mut Vec<String>) -> Result<(), BucketError> {
     for url in Claim::read(bucket).await?.into_iter().flat_map(|claim| claim.skipped_backups) {
         if !skipped.contains(&url) && skipped.len() < MAX_SKIPPED_BACKUPS {
             skipped.push(url);
@@ -211,21 +227,21 @@ async fn add_skipped_before(bucket: &Bucket, skipped: &mut Vec<String>) -> Resul
 }
 
 /// The bucket and the name of the backup that was meant.
-async fn locate(config: &Config, from: &str) -> Result<(Bucket, String), NotBegun> {
+async fn locate(config: &Config, from: &str) -> Result<(Bucket, String), RestoreError> {
     let (prefix, name) = match from.rsplit_once("/backups/") {
         Some((prefix, name)) if prefix.starts_with("s3://") => (format!("{prefix}/"), name),
         None if !from.contains('/') && !config.grid_prefix.is_empty() => (config.grid_prefix.clone(), from),
         _ => {
             let hint = "write `latest`, with `grid_prefix` in the configuration, or s3://BUCKET/PREFIX/backups/ID";
-            return Err(NotBegun::Refused(format!("--from: `{from}` is not a backup; {hint}")));
+            return Err(RestoreError::Refused(format!("--from: `{from}` is not a backup; {hint}")));
         }
     };
-    let bucket = Bucket::at(&prefix, config, Patience::Background);
+    let bucket = Bucket::at(&prefix, config, TimeoutProfile::Background);
     if name != "latest" {
         return Ok((bucket, name.to_owned()));
     }
     let place = bucket.url("backups/");
-    let failed = |trouble| NotBegun::Bucket { place: place.clone(), trouble };
+    let failed = |trouble| RestoreError::Bucket { place: place.clone(), trouble };
     let all = backup::list(&bucket).await.map_err(failed)?;
     // The claiming cluster's backups come first: a survivor of a replaced cluster may have made a later one.
     let living = Claim::read(&bucket).await.map_err(failed)?.map(|claim| claim.cluster_id);
@@ -233,7 +249,7 @@ async fn locate(config: &Config, from: &str) -> Result<(Bucket, String), NotBegu
     // The log index decides which backup is the newest, since clocks may differ.
     let of_it = all.iter().filter(|other| one.is_some_and(|one| one.cluster_id == other.cluster_id));
     let newest = of_it.max_by_key(|backup| backup.index);
-    let newest = newest.ok_or_else(|| NotBegun::Refused(format!("there is no backup below {place}")))?;
+    let newest = newest.ok_or_else(|| RestoreError::Refused(format!("there is no backup below {place}")))?;
     let name = newest.key().rsplit('/').next().unwrap_or_default().to_owned();
     Ok((bucket, name))
 }
@@ -244,24 +260,29 @@ async fn fetch_history(
     manifest: &Manifest,
     state: &State,
     files: &Files,
-) -> Result<Vec<u32>, NotBegun> {
+) -> Result<Vec<u32>, RestoreError> {
     let fetch = |(number, expected): (u32, Expected)| async move {
         if files.has(number, &expected) {
             return Ok(None);
         }
         let key = manifest.segment_key(number);
         let file = match bucket.get(&key).await {
-            Err(Trouble::Absent) => return Ok(Some(number)),
-            file => file.map_err(|trouble| NotBegun::Bucket { place: bucket.url(&key), trouble })?.bytes,
+            Err(BucketError::Absent) => return Ok(Some(number)),
+            file => file.map_err(|trouble| RestoreError::Bucket { place: bucket.url(&key), trouble })?.bytes,
         };
         Ok(files.store_copy(number, &file, &expected)?.is_err().then_some(number))
     };
     let wanted: Vec<(u32, Expected)> = (1..).zip(state.segments().iter().map(Expected::from)).collect();
-    stream::iter(wanted).map(fetch).buffered(AT_ONCE).try_filter_map(|lost| async move { Ok(lost) }).try_collect().await
+    stream::iter(wanted)
+        .map(fetch)
+        .buffered(MAX_CONCURRENT_FETCHES)
+        .try_filter_map(|lost| async move { Ok(lost) })
+        .try_collect()
+        .await
 }
 
 /// A cluster with this coordinator as its only member; the others of the old one are awaited.
-fn founding(config: &Config, members: &[Member], index: u64, term: u64) -> Founding {
+fn founding(config: &Config, members: &[Member], index: u64, term: u64) -> NewCluster {
     let first = Member {
         id: draw_id(),
         name: config.name.clone(),
@@ -274,7 +295,7 @@ fn founding(config: &Config, members: &[Member], index: u64, term: u64) -> Found
     // During a replacement two disks share a name, and the newcomer is listed last.
     let by_name: BTreeMap<&str, &Member> = others.map(|member| (member.name.as_str(), member)).collect();
     let awaited = by_name.into_values().map(|member| Member { id: draw_id(), ..member.clone() }).collect();
-    Founding { cluster_id: draw_cluster_id(), first, awaited, index, term }
+    NewCluster { cluster_id: draw_cluster_id(), first, awaited, index, term }
 }
 
 /// Founds the new cluster on this disk and takes over the claim on S3. All checks come before the takeover.
@@ -283,11 +304,11 @@ async fn begin(
     tls: &ClientTlsConfig,
     directory: DataDirectory,
     mut state: State,
-    founding: Founding,
-    begun: Begun,
-) -> Result<Begun, NotBegun> {
-    let bucket = Bucket::new(config, Patience::Background);
-    let failed = |trouble| NotBegun::Bucket { place: bucket.url("cluster"), trouble };
+    founding: NewCluster,
+    begun: RestoreSummary,
+) -> Result<RestoreSummary, RestoreError> {
+    let bucket = Bucket::new(config, TimeoutProfile::Background);
+    let failed = |trouble| RestoreError::Bucket { place: bucket.url("cluster"), trouble };
     let present = if bucket.is_set() { Claim::read(&bucket).await.map_err(failed)? } else { None };
     let predecessor = match &present {
         Some(present) => Some(Predecessor::watch(&bucket, tls, present, prefix_lock::silence(config)).await?),
@@ -299,7 +320,7 @@ async fn begin(
     }
     let (jobs, sessions) = present.map_or((0, 0), |present| (present.first_job, present.first_session));
     let last_ms = state.wall_ms();
-    let interrupted = state.begin_anew(clock::wall_ms(), Given { jobs, sessions });
+    let interrupted = state.schedule_reset(clock::wall_ms(), HighestIds { jobs, sessions });
     directory.prepare(&founding, snapshots::encode(&state))?;
     let given = state.given();
     let claim = Claim::new(&founding.cluster_id, std::slice::from_ref(&founding.first));
@@ -317,7 +338,7 @@ async fn begin(
         claim.take(&bucket).await.map_err(failed)?;
     }
     directory.found()?;
-    Ok(Begun {
+    Ok(RestoreSummary {
         last_ms,
         jobs: state.backlog().unended_jobs,
         interrupted,

@@ -9,9 +9,9 @@ use std::{
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::{FOLDER, NotMade, in_order, make, newest_of, remove_pieces};
+use super::{BackupError, FOLDER, in_order, make, newest_of, remove_pieces};
 use crate::{
-    bucket::{Bucket, Trouble},
+    bucket::{Bucket, BucketError},
     cluster::member::{Member, Running},
 };
 
@@ -24,7 +24,7 @@ const NEWEST: usize = 3;
 /// Least interval between removals of old backups.
 const TIDY: Duration = Duration::from_secs(60 * 60);
 /// Longest interval between checks whether a backup is due.
-const LOOK: Duration = Duration::from_secs(30);
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Makes a backup in each interval in which something changed, for as long as this coordinator runs.
 pub async fn keep(member: Arc<Member>) {
@@ -33,13 +33,13 @@ pub async fn keep(member: Arc<Member>) {
     let mut keeper = Keeper { interval, since: Instant::now(), tidied: None, done: 0 };
     let mut troubled = false;
     loop {
-        sleep((interval / 10).min(LOOK)).await;
+        sleep((interval / 10).min(MAX_CHECK_INTERVAL)).await;
         // The change is noted before any request to S3, which may hang.
         if running.applied_index() > keeper.done {
             running.backup_health.changed();
         }
         let turn = member.backups().lock_owned().await;
-        let tended = keeper.tend(&running, &member.bucket).await;
+        let tended = keeper.back_up_if_due(&running, &member.bucket).await;
         drop(turn);
         if tended.is_err() {
             running.backup_health.failed();
@@ -64,7 +64,7 @@ struct Keeper {
 
 impl Keeper {
     /// Makes a backup if one is due and it is this coordinator's turn.
-    async fn tend(&mut self, running: &Running, bucket: &Bucket) -> Result<(), NotMade> {
+    async fn back_up_if_due(&mut self, running: &Running, bucket: &Bucket) -> Result<(), BackupError> {
         let Some(turn) = turn(running).filter(|_| running.applied_index() > self.done) else { return Ok(()) };
         // Each coordinator waits longer than the one before it, and so steps in only if that one fails.
         let due = self.interval + self.interval / 4 * turn;
@@ -98,7 +98,7 @@ fn turn(running: &Running) -> Option<u32> {
 }
 
 /// Removes old backups of a cluster, and the pieces that no other backup uses.
-async fn tidy(bucket: &Bucket, cluster_id: &str) -> Result<(), Trouble> {
+async fn tidy(bucket: &Bucket, cluster_id: &str) -> Result<(), BucketError> {
     let names = in_order(bucket.list(FOLDER).await?, cluster_id);
     // Ages count by S3's clock, from the backup that was just made: a wrong clock here must not delete anything.
     let Some(&(_, now)) = names.last() else { return Ok(()) };

@@ -7,7 +7,7 @@ use aws_sdk_s3::{
     types::{CompletedMultipartUpload, CompletedPart},
 };
 
-use super::{Bucket, MOST_NAMES, Trouble, time_of};
+use super::{Bucket, BucketError, MAX_NAMES, time_of};
 
 /// An unfinished upload. The order is by age, oldest first.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,14 +33,14 @@ pub struct Part {
 
 impl Bucket {
     /// Begins an upload, and returns its id.
-    pub async fn begin_upload(&self, key: &str) -> Result<String, Trouble> {
+    pub async fn begin_upload(&self, key: &str) -> Result<String, BucketError> {
         let request = self.client().await?.create_multipart_upload().bucket(&self.name).key(self.key(key));
         let begun = request.send().await.map_err(|error| self.trouble(&error))?;
         begun.upload_id.ok_or_else(|| self.failed("S3 returned no upload id".to_owned()))
     }
 
-    /// The first 1,000 parts of an upload; [`Trouble::Absent`] if it was completed or aborted.
-    pub async fn parts(&self, key: &str, upload: &str) -> Result<Vec<Part>, Trouble> {
+    /// The first 1,000 parts of an upload; [`BucketError::Absent`] if it was completed or aborted.
+    pub async fn parts(&self, key: &str, upload: &str) -> Result<Vec<Part>, BucketError> {
         let request = self.client().await?.list_parts().bucket(&self.name).key(self.key(key)).upload_id(upload);
         let listed = request.send().await.map_err(|error| self.trouble(&error))?;
         let parts = listed.parts().iter().filter_map(|part| {
@@ -56,7 +56,7 @@ impl Bucket {
         number: i32,
         size: u64,
         lifetime: Duration,
-    ) -> Result<String, Trouble> {
+    ) -> Result<String, BucketError> {
         let config = PresigningConfig::expires_in(lifetime).map_err(|error| self.failed(error.to_string()))?;
         let request = self.client().await?.upload_part().bucket(&self.name).key(self.key(key)).upload_id(upload);
         let signed = request.part_number(number).content_length(size as i64).presigned(config).await;
@@ -64,7 +64,7 @@ impl Bucket {
     }
 
     /// Makes an object of these parts, which are in ascending order.
-    pub async fn complete_upload(&self, key: &str, upload: &str, parts: Vec<Part>) -> Result<(), Trouble> {
+    pub async fn complete_upload(&self, key: &str, upload: &str, parts: Vec<Part>) -> Result<(), BucketError> {
         let part = |part: Part| CompletedPart::builder().part_number(part.number).e_tag(part.tag).build();
         let parts = CompletedMultipartUpload::builder().set_parts(Some(parts.into_iter().map(part).collect())).build();
         let request = self.client().await?.complete_multipart_upload().bucket(&self.name).key(self.key(key));
@@ -72,16 +72,16 @@ impl Bucket {
     }
 
     /// Discards an upload with its parts, unless it is gone already.
-    pub async fn abort_upload(&self, key: &str, upload: &str) -> Result<(), Trouble> {
+    pub async fn abort_upload(&self, key: &str, upload: &str) -> Result<(), BucketError> {
         let request = self.client().await?.abort_multipart_upload().bucket(&self.name).key(self.key(key));
         match request.upload_id(upload).send().await.map_err(|error| self.trouble(&error)) {
-            Ok(_) | Err(Trouble::Absent) => Ok(()),
+            Ok(_) | Err(BucketError::Absent) => Ok(()),
             Err(trouble) => Err(trouble),
         }
     }
 
     /// The unfinished uploads below a prefix, oldest first.
-    pub async fn uploads(&self, prefix: &str) -> Result<Vec<Upload>, Trouble> {
+    pub async fn uploads(&self, prefix: &str) -> Result<Vec<Upload>, BucketError> {
         let mut request = self.client().await?.list_multipart_uploads().bucket(&self.name).prefix(self.key(prefix));
         let mut uploads = Vec::new();
         loop {
@@ -90,7 +90,7 @@ impl Bucket {
                 let key = upload.key()?.strip_prefix(&self.prefix)?.to_owned();
                 Some(Upload { started: time_of(upload.initiated()), id: upload.upload_id.clone()?, key })
             }));
-            if page.is_truncated != Some(true) || page.uploads().is_empty() || uploads.len() > MOST_NAMES {
+            if page.is_truncated != Some(true) || page.uploads().is_empty() || uploads.len() > MAX_NAMES {
                 uploads.sort();
                 return Ok(uploads);
             }

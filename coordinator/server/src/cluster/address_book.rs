@@ -13,7 +13,7 @@ use replication::Configuration;
 use tokio::sync::watch;
 
 /// The most coordinators remembered that are not members yet, or no longer.
-const STRANGERS: usize = 64;
+const MAX_NON_MEMBERS: usize = 64;
 /// The epoch of what one member says of another: older than anything that a member says of itself.
 const REPORTED: u64 = 0;
 /// Past configurations that are kept, so that a snapshot being written finds the one of its index.
@@ -21,19 +21,19 @@ const CHANGES: usize = 256;
 
 /// The coordinators that this one knows.
 pub struct Roster {
-    known: RwLock<Known>,
+    known: RwLock<KnownAddresses>,
     changed: watch::Sender<()>,
 }
 
 #[derive(Default)]
-struct Known {
+struct KnownAddresses {
     /// The configurations, by the log index at which each took effect. Never empty.
     configurations: BTreeMap<u64, Configuration>,
     /// The latest record that each coordinator announced, with its epoch, by id.
     said: BTreeMap<u64, (u64, Member)>,
 }
 
-impl Known {
+impl KnownAddresses {
     fn newest(&self) -> &Configuration {
         self.configurations.last_key_value().expect("there is one from the start").1
     }
@@ -42,7 +42,7 @@ impl Known {
 impl Roster {
     /// The members as of `index`.
     pub fn new(index: u64, configuration: Configuration) -> Self {
-        let known = Known { configurations: [(index, configuration)].into(), ..Known::default() };
+        let known = KnownAddresses { configurations: [(index, configuration)].into(), ..KnownAddresses::default() };
         Self { known: RwLock::new(known), changed: watch::Sender::new(()) }
     }
 
@@ -78,12 +78,12 @@ impl Roster {
         }
         let moved = before.is_none_or(|(_, before)| before.peer_address != member.peer_address);
         known.said.insert(member.id, (epoch, member));
-        let strangers = |known: &Known| {
+        let strangers = |known: &KnownAddresses| {
             let members = &known.newest().members;
             let mut said = known.said.iter().filter(|(id, _)| members.iter().all(|member| member.id != **id));
             let (oldest, count) =
                 (said.clone().min_by_key(|(_, (epoch, _))| *epoch).map(|(id, _)| *id), said.by_ref().count());
-            oldest.filter(|_| count > STRANGERS)
+            oldest.filter(|_| count > MAX_NON_MEMBERS)
         };
         if let Some(oldest) = strangers(&known) {
             known.said.remove(&oldest);
@@ -134,11 +134,11 @@ impl Roster {
         self.changed.subscribe()
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, Known> {
+    fn read(&self) -> RwLockReadGuard<'_, KnownAddresses> {
         self.known.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, Known> {
+    fn write(&self) -> RwLockWriteGuard<'_, KnownAddresses> {
         self.known.write().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -203,7 +203,7 @@ mod tests {
         (10..200).for_each(|id| roster.note(id, member(id, "there:1")));
         assert_eq!(
             (roster.read().said.len(), roster.knows_changes(1), roster.knows_changes(199)),
-            (STRANGERS + 1, true, true)
+            (MAX_NON_MEMBERS + 1, true, true)
         );
     }
 }

@@ -14,7 +14,7 @@ use tracing::warn;
 use crate::cluster::address_book::Roster;
 
 /// Bytes of one message between coordinators: a client's largest submit, or a batch of the log, and what is around it.
-pub const MESSAGE_BYTES: usize = coordinator_core::limits::SUBMIT_BYTES + (4 << 20);
+pub const MESSAGE_BYTES: usize = coordinator_core::limits::MAX_SUBMIT_BYTES + (4 << 20);
 
 /// Returns the current TLS client configuration, and an edition number that rises when it changes.
 pub type Dials = Box<dyn Fn() -> (u64, ClientTlsConfig) + Send + Sync>;

@@ -22,9 +22,9 @@ use tonic::{Code, Status};
 use tracing::{error, info};
 
 pub use joining::ask_who;
-pub use lost::Lost;
+pub use lost::LostDisk;
 pub use running::Running;
-pub use start::{HISTORY, NotStarted, draw_cluster_id, draw_id, random};
+pub use start::{HISTORY, StartError, draw_cluster_id, draw_id, random};
 
 use crate::{
     api::status,
@@ -32,10 +32,10 @@ use crate::{
         issuing::{Issuer, aws::Sts, oidc::Providers},
         tls::Tls,
     },
-    bucket::{Bucket, Patience},
+    bucket::{Bucket, TimeoutProfile},
     clock,
     cluster::active_lease::ActiveLease,
-    config::{Config, Invalid},
+    config::{Config, InvalidConfigError},
     declared_pools::{self, DeclaredPools},
     exit::Ending,
     telemetry::metrics::Metrics,
@@ -69,7 +69,7 @@ pub struct Member {
     backups: Arc<Mutex<()>>,
     places: claiming::MemberAddresses,
     /// Evidence that this coordinator was a member of a cluster and has lost its disk.
-    pub(crate) lost: Lost,
+    pub(crate) lost: LostDisk,
     /// Before bootstrap: the cluster that holds the prefix lock and has backups.
     backed_up_cluster: watch::Sender<Option<String>>,
     lease: Arc<ActiveLease>,
@@ -83,9 +83,9 @@ impl Member {
     ///
     /// `peer_runtime` carries Raft's messages and serves the peer port. It must serve no clients or workers: thousands of
     /// them reconnect after a failover, and a heartbeat that waits behind their handshakes causes the next failover.
-    pub async fn open(config: Config, tls: Tls, ending: Ending, peer_runtime: Handle) -> Result<Arc<Self>, NotStarted> {
+    pub async fn open(config: Config, tls: Tls, ending: Ending, peer_runtime: Handle) -> Result<Arc<Self>, StartError> {
         let directory = start::open_directory(&config)?;
-        let bucket = Bucket::new(&config, Patience::Background);
+        let bucket = Bucket::new(&config, TimeoutProfile::Background);
         let declared_pools = DeclaredPools::open(&config);
         let member = Arc::new(Self {
             providers: Providers::new(&config.oidc),
@@ -104,7 +104,7 @@ impl Member {
             bucket,
             backups: Arc::default(),
             places: claiming::MemberAddresses::default(),
-            lost: Lost::default(),
+            lost: LostDisk::default(),
             running: OnceLock::new(),
             started: watch::Sender::new(false),
             leaves: watch::Sender::new(false),
@@ -168,7 +168,7 @@ impl Member {
 
     /// The issuing authority, if configured. Its files are read on each call, so that they can be replaced without a
     /// restart.
-    pub fn issuer(&self) -> Result<Option<Issuer>, Invalid> {
+    pub fn issuer(&self) -> Result<Option<Issuer>, InvalidConfigError> {
         Issuer::load(&self.config)
     }
 
@@ -224,11 +224,11 @@ impl Member {
             // A cluster that doesn't exist yet can't have been replaced.
             self.lease.confirm(clock::boot_ms());
         }
-        self.tell_members(request).await
+        self.set_first_members(request).await
     }
 
     /// Learns who the first members are, and starts.
-    async fn tell_members(&self, request: &v1::BootstrapRequest) -> Result<v1::Member, Status> {
+    async fn set_first_members(&self, request: &v1::BootstrapRequest) -> Result<v1::Member, Status> {
         let mut directory = self.directory.lock().await;
         directory.bootstrap(request).map_err(|failure| self.refuse_bootstrap(&failure))?;
         self.run(&directory).map_err(|error| {
@@ -240,7 +240,7 @@ impl Member {
     }
 
     /// Starts a bootstrapped member unless it runs. The caller holds the directory, so this is done once.
-    fn run(&self, directory: &DataDirectory) -> Result<(), NotStarted> {
+    fn run(&self, directory: &DataDirectory) -> Result<(), StartError> {
         let Some(record) = directory.bootstrap_record().filter(|_| self.running.get().is_none()) else { return Ok(()) };
         info!(cluster_id = record.cluster_id, members = record.members.len(), "starting as a member");
         // The cell is empty, as checked above under the directory's lock.
@@ -270,17 +270,17 @@ impl Member {
         })
     }
 
-    fn refuse_bootstrap(&self, failure: &replication::Failure) -> Status {
-        use replication::Failure;
+    fn refuse_bootstrap(&self, failure: &replication::ReplicaError) -> Status {
+        use replication::ReplicaError;
         match failure {
-            Failure::BootstrapDiffers { .. } => status::refused(
+            ReplicaError::BootstrapDiffers { .. } => status::refused(
                 Code::FailedPrecondition,
                 ErrorReason::AlreadyBootstrapped,
                 &failure.to_string(),
                 "ask it with `millgrid cluster status`; another grid needs other data directories",
                 "",
             ),
-            Failure::BootstrapInvalid { field, .. } => {
+            ReplicaError::BootstrapInvalid { field, .. } => {
                 status::invalid(field, &failure.to_string(), "let `millgrid cluster bootstrap` ask each coordinator")
             }
             _ => {

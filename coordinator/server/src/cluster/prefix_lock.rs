@@ -11,7 +11,7 @@ use proto::v1::{BootstrapRequest, Member};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
-    bucket::{Bucket, Only, Trouble},
+    bucket::{Bucket, BucketError, Precondition},
     cluster::member::random,
     config::{Config, Election},
 };
@@ -21,7 +21,7 @@ const CLUSTER: &str = "cluster";
 pub const LEADS: &str = "leads";
 const MEMBERS: &str = "members/";
 /// Tries of a conditional write that keeps losing to other writers.
-const TRIES: u32 = 10;
+const MAX_TRIES: u32 = 10;
 
 /// The record of which cluster owns the grid's prefix on S3.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,32 +82,32 @@ impl Claim {
     }
 
     /// Reads the current claim, if there is one.
-    pub async fn read(bucket: &Bucket) -> Result<Option<Self>, Trouble> {
+    pub async fn read(bucket: &Bucket) -> Result<Option<Self>, BucketError> {
         Ok(read(bucket, CLUSTER).await?.map(|(claim, _)| claim))
     }
 
     /// Writes this claim unless one exists; the first writer wins.
-    pub async fn begin(&self, bucket: &Bucket) -> Result<(), Trouble> {
-        match bucket.put(CLUSTER, encoded(self), Only::IfAbsent).await {
-            Err(Trouble::Changed) => Ok(()),
+    pub async fn begin(&self, bucket: &Bucket) -> Result<(), BucketError> {
+        match bucket.put(CLUSTER, encoded(self), Precondition::IfAbsent).await {
+            Err(BucketError::Changed) => Ok(()),
             written => written,
         }
     }
 
     /// Replaces another cluster's claim with this one.
-    pub async fn take(&self, bucket: &Bucket) -> Result<(), Trouble> {
-        for _ in 0..TRIES {
+    pub async fn take(&self, bucket: &Bucket) -> Result<(), BucketError> {
+        for _ in 0..MAX_TRIES {
             let written = match read::<Self>(bucket, CLUSTER).await? {
                 Some((present, _)) if present.cluster_id == self.cluster_id => return Ok(()),
-                Some((_, tag)) => bucket.put(CLUSTER, encoded(self), Only::IfTagged(&tag)).await,
-                None => bucket.put(CLUSTER, encoded(self), Only::IfAbsent).await,
+                Some((_, tag)) => bucket.put(CLUSTER, encoded(self), Precondition::IfTagged(&tag)).await,
+                None => bucket.put(CLUSTER, encoded(self), Precondition::IfAbsent).await,
             };
             match written {
-                Err(Trouble::Changed) => {}
+                Err(BucketError::Changed) => {}
                 written => return written,
             }
         }
-        Err(Trouble::Changed)
+        Err(BucketError::Changed)
     }
 }
 
@@ -130,30 +130,30 @@ pub fn silence(config: &Config) -> Duration {
 }
 
 /// Writes the leader's heartbeat to S3.
-pub async fn beat(bucket: &Bucket, cluster_id: &str) -> Result<(), Trouble> {
-    bucket.put(LEADS, format!("{cluster_id} {:016x}\n", random()).into(), Only::Always).await
+pub async fn beat(bucket: &Bucket, cluster_id: &str) -> Result<(), BucketError> {
+    bucket.put(LEADS, format!("{cluster_id} {:016x}\n", random()).into(), Precondition::Always).await
 }
 
 /// The heartbeat object's content. Contents are compared instead of times, so clock skew doesn't matter.
-pub async fn heartbeat(bucket: &Bucket) -> Result<Option<Bytes>, Trouble> {
+pub async fn heartbeat(bucket: &Bucket) -> Result<Option<Bytes>, BucketError> {
     match bucket.get(LEADS).await {
-        Err(Trouble::Absent) => Ok(None),
+        Err(BucketError::Absent) => Ok(None),
         object => Ok(Some(object?.bytes)),
     }
 }
 
 impl MemberAddress {
     /// Publishes this coordinator's address, unless S3 already has it.
-    pub async fn write(&self, bucket: &Bucket) -> Result<(), Trouble> {
+    pub async fn write(&self, bucket: &Bucket) -> Result<(), BucketError> {
         let key = format!("{MEMBERS}{}", self.name);
         match read::<Self>(bucket, &key).await? {
             Some((known, _)) if known == *self => Ok(()),
-            _ => bucket.put(&key, encoded(self), Only::Always).await,
+            _ => bucket.put(&key, encoded(self), Precondition::Always).await,
         }
     }
 
     /// Reads the published addresses of all coordinators.
-    pub async fn read_all(bucket: &Bucket) -> Result<Vec<Self>, Trouble> {
+    pub async fn read_all(bucket: &Bucket) -> Result<Vec<Self>, BucketError> {
         let mut places = Vec::new();
         for (name, _) in bucket.list(MEMBERS).await? {
             places.extend(read(bucket, &format!("{MEMBERS}{name}")).await?.map(|(place, _)| place));
@@ -163,14 +163,14 @@ impl MemberAddress {
 }
 
 /// An object and its tag, if it is there.
-async fn read<T: DeserializeOwned>(bucket: &Bucket, key: &str) -> Result<Option<(T, String)>, Trouble> {
+async fn read<T: DeserializeOwned>(bucket: &Bucket, key: &str) -> Result<Option<(T, String)>, BucketError> {
     let object = match bucket.get(key).await {
-        Err(Trouble::Absent) => return Ok(None),
+        Err(BucketError::Absent) => return Ok(None),
         object => object?,
     };
     match serde_json::from_slice(&object.bytes) {
         Ok(read) => Ok(Some((read, object.tag))),
-        Err(error) => Err(Trouble::Foreign(format!("{} is not what the grid writes: {error}", bucket.url(key)))),
+        Err(error) => Err(BucketError::Foreign(format!("{} is not what the grid writes: {error}", bucket.url(key)))),
     }
 }
 

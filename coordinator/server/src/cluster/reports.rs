@@ -6,13 +6,13 @@ use proto::internal::{MemberReport, relay_service_client::RelayServiceClient};
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
 use tracing::debug;
 
-use crate::{cluster::channels::Channels, threads::activity::Duty};
+use crate::{cluster::channels::Channels, threads::activity::CoreActivity};
 
 /// Timeout of one report; it is not retried.
 const ANSWER: Duration = Duration::from_secs(1);
 
 /// Sends each report, with the current culprits, to every other member, until the sender of `reports` is dropped.
-pub async fn tell(channels: Arc<Channels>, reports: watch::Receiver<MemberReport>, duty: Arc<Duty>) {
+pub async fn tell(channels: Arc<Channels>, reports: watch::Receiver<MemberReport>, duty: Arc<CoreActivity>) {
     let mut changes = channels.roster().changes();
     let mut told: BTreeMap<u64, JoinHandle<()>> = BTreeMap::new();
     loop {
@@ -38,7 +38,12 @@ pub async fn tell(channels: Arc<Channels>, reports: watch::Receiver<MemberReport
     }
 }
 
-async fn tell_one(peer: u64, channels: Arc<Channels>, mut reports: watch::Receiver<MemberReport>, duty: Arc<Duty>) {
+async fn tell_one(
+    peer: u64,
+    channels: Arc<Channels>,
+    mut reports: watch::Receiver<MemberReport>,
+    duty: Arc<CoreActivity>,
+) {
     let mut news = duty.culprits.news();
     loop {
         // A stalled core makes no reports, so a new culprit triggers one too.

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, ffi::OsString, net::SocketAddr, time::Duration}
 use crate::{
     auth::issuing::aws,
     config::{
-        Config, Election, EventBus, Invalid, LogFormat, Secret, SecretUrl,
+        Config, Election, EventBus, InvalidConfigError, LogFormat, Secret, SecretUrl,
         keys::{Keys, LargestWorker, Task, missing},
     },
 };
@@ -16,35 +16,37 @@ use proto::v1::Capacity;
 use scheduler::{NEWEST_RULES, Pool};
 
 /// The limit on configured pauses. A longer pause would be a mistake, since waiting data stays in memory.
-const LONGEST_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
+const MAX_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The shortest certificate lifetime that leaves time for a renewal.
-const SHORTEST_CERTIFICATE: Duration = Duration::from_secs(10);
+const MIN_CERTIFICATE_LIFETIME: Duration = Duration::from_secs(10);
 /// The longest certificate lifetime. Revocations are remembered for a day longer.
-const LONGEST_CERTIFICATE: Duration = Duration::from_millis(proto::limits::LONGEST_CERTIFICATE_MS - 86_400_000);
+const MAX_CERTIFICATE_LIFETIME: Duration = Duration::from_millis(proto::limits::LONGEST_CERTIFICATE_MS - 86_400_000);
 
 /// Reads the task and the configuration as [`crate::config::keys::read`] does, and checks every value.
-pub fn load(line: impl IntoIterator<Item = impl Into<OsString>>) -> Result<(Task, Config), Invalid> {
+pub fn load(line: impl IntoIterator<Item = impl Into<OsString>>) -> Result<(Task, Config), InvalidConfigError> {
     let (task, sources) = super::keys::read(line.into_iter().map(Into::into).collect())?;
     let config = check(sources.extract()?).map_err(|invalid| locate(invalid, &sources))?;
     Ok((task, config))
 }
 
 /// Adds the line, variable or flag that sets the invalid value. A key in a table gets the line of the first such table.
-fn locate(invalid: Invalid, sources: &Sources) -> Invalid {
+fn locate(invalid: InvalidConfigError, sources: &Sources) -> InvalidConfigError {
     let origin = match &invalid {
-        Invalid::Value { field, .. } => sources.origin(field.split_once('.').map_or(*field, |(table, _)| table)),
-        Invalid::Authentication { key, .. } => sources.origin(key),
-        Invalid::Source(_) | Invalid::Unreadable(_) | Invalid::At(..) => None,
+        InvalidConfigError::Value { field, .. } => {
+            sources.origin(field.split_once('.').map_or(*field, |(table, _)| table))
+        }
+        InvalidConfigError::Authentication { key, .. } => sources.origin(key),
+        InvalidConfigError::Source(_) | InvalidConfigError::Unreadable(_) | InvalidConfigError::At(..) => None,
     };
     match origin {
-        Some(origin) => Invalid::At(origin, Box::new(invalid)),
+        Some(origin) => InvalidConfigError::At(origin, Box::new(invalid)),
         None => invalid,
     }
 }
 
 /// Validates the raw keys, and converts them to a configuration.
-fn check(keys: Keys) -> Result<Config, Invalid> {
+fn check(keys: Keys) -> Result<Config, InvalidConfigError> {
     let election = match keys.election.as_str() {
         "default" => Election::Default,
         "fast" => Election::Fast,
@@ -58,7 +60,7 @@ fn check(keys: Keys) -> Result<Config, Invalid> {
         write: folders("data_write", &keys.data_write.unwrap_or_default(), &grid_prefix)?,
     };
     if let Some((one, other)) = folders.overlap() {
-        return Err(Invalid::Value {
+        return Err(InvalidConfigError::Value {
             field: if folders.write.iter().any(|pattern| pattern == other) { "data_write" } else { "data_read" },
             problem: format!("`{other}` can overlap `{one}`"),
             hint: "give each a separate prefix, as in home/{owner}/ and teams/{queue}/",
@@ -93,7 +95,7 @@ fn check(keys: Keys) -> Result<Config, Invalid> {
         data_role: keys.data_role.filter(|arn| !arn.is_empty()).map(|arn| data_role(arn, &folders)).transpose()?,
         folders,
         certificate_life: match humantime::parse_duration(&keys.certificate_life) {
-            Ok(life) if (SHORTEST_CERTIFICATE..=LONGEST_CERTIFICATE).contains(&life) => life,
+            Ok(life) if (MIN_CERTIFICATE_LIFETIME..=MAX_CERTIFICATE_LIFETIME).contains(&life) => life,
             _ => return Err(word("certificate_life", &keys.certificate_life, "write a time from `10s` to `7d`")),
         },
         listen: socket("listen", &keys.listen)?,
@@ -171,7 +173,7 @@ fn listed(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|one| !one.is_empty())
 }
 
-fn subnets(text: &str) -> Result<Vec<Subnet>, Invalid> {
+fn subnets(text: &str) -> Result<Vec<Subnet>, InvalidConfigError> {
     let hint = "write each subnet of the load balancer by its first address and a length above 0, e.g. `10.0.8.0/26`";
     listed(text).map(|one| Subnet::read(one).ok_or_else(|| word("proxy_subnets", one, hint))).collect()
 }
@@ -181,28 +183,29 @@ fn aws(
     endpoint: Option<String>,
     accounts: Option<String>,
     roles: Vec<aws::AwsRole>,
-) -> Result<Option<aws::Settings>, Invalid> {
+) -> Result<Option<aws::Settings>, InvalidConfigError> {
     let Some(region) = region.filter(|region| !region.is_empty()) else {
         if roles.is_empty() && accounts.is_none() {
             return Ok(None);
         }
-        return Err(Invalid::Unreadable(
+        return Err(InvalidConfigError::Unreadable(
             "`aws_region` is missing: AWS authentication needs the region of its STS endpoint".to_owned(),
         ));
     };
     for role in &roles {
-        let invalid = |problem| Invalid::Value { field: "aws_role.labels", problem, hint: "change or remove them" };
+        let invalid =
+            |problem| InvalidConfigError::Value { field: "aws_role.labels", problem, hint: "change or remove them" };
         proto::labels::check_certified(&role.labels).map_err(invalid)?;
     }
     let accounts = listed(&accounts.unwrap_or_default()).map(str::to_owned).collect();
     let settings = aws::Settings { region, endpoint, roles, accounts };
-    settings
-        .check()
-        .map_err(|unusable| Invalid::Unreadable(format!("invalid AWS authentication settings: {unusable}")))?;
+    settings.check().map_err(|unusable| {
+        InvalidConfigError::Unreadable(format!("invalid AWS authentication settings: {unusable}"))
+    })?;
     Ok(Some(settings))
 }
 
-fn folders(field: &'static str, text: &str, grid_prefix: &str) -> Result<Vec<String>, Invalid> {
+fn folders(field: &'static str, text: &str, grid_prefix: &str) -> Result<Vec<String>, InvalidConfigError> {
     let check = |one: &str| match Patterns::check(one, grid_prefix) {
         Ok(()) => Ok(one.to_owned()),
         Err(hint) => Err(word(field, one, hint)),
@@ -210,41 +213,41 @@ fn folders(field: &'static str, text: &str, grid_prefix: &str) -> Result<Vec<Str
     listed(text).map(check).collect()
 }
 
-fn data_role(arn: String, folders: &Patterns) -> Result<String, Invalid> {
+fn data_role(arn: String, folders: &Patterns) -> Result<String, InvalidConfigError> {
     if !matches!(arn.split(':').collect::<Vec<_>>()[..], ["arn", _, "iam", "", _, role] if role.starts_with("role/")) {
         return Err(word("data_role", &arn, "write it as arn:aws:iam::ACCOUNT:role/NAME"));
     }
     if folders.limit() { Ok(arn) } else { Err(word("data_role", &arn, "set `data_read` or `data_write`, too")) }
 }
 
-fn given<T>(key: &str, value: Option<T>) -> Result<T, Invalid> {
-    value.ok_or_else(|| Invalid::Unreadable(missing(key)))
+fn given<T>(key: &str, value: Option<T>) -> Result<T, InvalidConfigError> {
+    value.ok_or_else(|| InvalidConfigError::Unreadable(missing(key)))
 }
 
-fn word(field: &'static str, text: &str, hint: &'static str) -> Invalid {
-    Invalid::Value { field, problem: format!("`{text}` can't be used"), hint }
+fn word(field: &'static str, text: &str, hint: &'static str) -> InvalidConfigError {
+    InvalidConfigError::Value { field, problem: format!("`{text}` can't be used"), hint }
 }
 
-fn name(field: &'static str, text: String) -> Result<String, Invalid> {
+fn name(field: &'static str, text: String) -> Result<String, InvalidConfigError> {
     let good = (1..=63).contains(&text.len())
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'));
     if good { Ok(text) } else { Err(word(field, &text, "write 1 to 63 letters, digits, `-`, `_` or `.`")) }
 }
 
-fn socket(field: &'static str, text: &str) -> Result<SocketAddr, Invalid> {
-    text.parse().map_err(|_| Invalid::Value {
+fn socket(field: &'static str, text: &str) -> Result<SocketAddr, InvalidConfigError> {
+    text.parse().map_err(|_| InvalidConfigError::Value {
         field,
         problem: format!("`{text}` is not an IP:PORT address"),
         hint: "write it as 127.0.0.1:7070",
     })
 }
 
-fn url(field: &'static str, text: String, scheme: &str) -> Result<String, Invalid> {
+fn url(field: &'static str, text: String, scheme: &str) -> Result<String, InvalidConfigError> {
     let good = text.starts_with(scheme) && text.split_once("://").is_some_and(|(_, rest)| !rest.is_empty());
     if good { Ok(text) } else { Err(word(field, &text, "write it as https://HOST:PORT")) }
 }
 
-fn host_and_port(field: &'static str, text: String) -> Result<String, Invalid> {
+fn host_and_port(field: &'static str, text: String) -> Result<String, InvalidConfigError> {
     let good = text
         .rsplit_once(':')
         .is_some_and(|(host, port)| !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok());
@@ -252,7 +255,7 @@ fn host_and_port(field: &'static str, text: String) -> Result<String, Invalid> {
 }
 
 /// The names of the members that bootstrap a grid, which must include this member.
-fn bootstrap(text: &str, own: &str, grid_prefix: &str) -> Result<Vec<String>, Invalid> {
+fn bootstrap(text: &str, own: &str, grid_prefix: &str) -> Result<Vec<String>, InvalidConfigError> {
     if text.is_empty() {
         return Ok(Vec::new());
     }
@@ -273,7 +276,7 @@ fn bootstrap(text: &str, own: &str, grid_prefix: &str) -> Result<Vec<String>, In
     Ok(names)
 }
 
-fn grid_prefix(mut text: String) -> Result<String, Invalid> {
+fn grid_prefix(mut text: String) -> Result<String, InvalidConfigError> {
     if text.is_empty() {
         return Ok(text);
     }
@@ -287,14 +290,14 @@ fn grid_prefix(mut text: String) -> Result<String, Invalid> {
     Ok(text)
 }
 
-fn pause(field: &'static str, text: &str) -> Result<Duration, Invalid> {
+fn pause(field: &'static str, text: &str) -> Result<Duration, InvalidConfigError> {
     match humantime::parse_duration(text) {
-        Ok(pause) if pause <= LONGEST_PAUSE => Ok(pause),
+        Ok(pause) if pause <= MAX_PAUSE => Ok(pause),
         _ => Err(word(field, text, "write a time of at most one day, e.g. `60s`")),
     }
 }
 
-fn event_bus(arn: Option<String>, endpoint: Option<String>) -> Result<Option<EventBus>, Invalid> {
+fn event_bus(arn: Option<String>, endpoint: Option<String>) -> Result<Option<EventBus>, InvalidConfigError> {
     let Some(arn) = arn.filter(|arn| !arn.is_empty()) else {
         return endpoint.map_or(Ok(None), |url| Err(word("event_endpoint", &url, "set `event_bus`, too")));
     };
@@ -307,7 +310,7 @@ fn event_bus(arn: Option<String>, endpoint: Option<String>) -> Result<Option<Eve
     Err(word("event_bus", &arn, "write it as arn:aws:events:REGION:ACCOUNT:event-bus/NAME"))
 }
 
-fn cloudwatch_grid(name: Option<String>) -> Result<Option<String>, Invalid> {
+fn cloudwatch_grid(name: Option<String>) -> Result<Option<String>, InvalidConfigError> {
     match name.filter(|name| !name.is_empty()) {
         Some(name) if name.len() > 255 || !name.bytes().all(|byte| byte.is_ascii_graphic()) => {
             Err(word("cloudwatch_grid", &name, "write at most 255 ASCII characters, without blanks"))
@@ -317,11 +320,11 @@ fn cloudwatch_grid(name: Option<String>) -> Result<Option<String>, Invalid> {
 }
 
 /// The URL of a service that [`millgrid_http::Service`] will agree to ask.
-fn service(field: &'static str, url: Option<String>) -> Result<Option<String>, Invalid> {
+fn service(field: &'static str, url: Option<String>) -> Result<Option<String>, InvalidConfigError> {
     let Some(url) = url.filter(|url| !url.is_empty()) else { return Ok(None) };
     match millgrid_http::Service::at(&url) {
         Ok(_) => Ok(Some(url)),
-        Err(failure) => Err(Invalid::Value {
+        Err(failure) => Err(InvalidConfigError::Value {
             field,
             problem: failure.to_string(),
             hint: "http:// is allowed only for loopback addresses",
@@ -329,11 +332,11 @@ fn service(field: &'static str, url: Option<String>) -> Result<Option<String>, I
     }
 }
 
-fn newest_rules(field: &'static str, version: u32) -> Result<u32, Invalid> {
+fn newest_rules(field: &'static str, version: u32) -> Result<u32, InvalidConfigError> {
     match version {
         0 => Err(word(field, "0", "the lowest rules version is 1")),
         1..=NEWEST_RULES => Ok(version),
-        newer => Err(Invalid::Value {
+        newer => Err(InvalidConfigError::Value {
             field,
             problem: format!("this release doesn't support rules version {newer}, only up to {NEWEST_RULES}"),
             hint: "leave it out to follow the newest",
@@ -341,7 +344,7 @@ fn newest_rules(field: &'static str, version: u32) -> Result<u32, Invalid> {
     }
 }
 
-fn declared_pools(source: &str, has_region: bool) -> Result<String, Invalid> {
+fn declared_pools(source: &str, has_region: bool) -> Result<String, InvalidConfigError> {
     let is_part = |part: &str| {
         !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
     };
@@ -356,7 +359,7 @@ fn declared_pools(source: &str, has_region: bool) -> Result<String, Invalid> {
     }
 }
 
-fn pools(all: Vec<LargestWorker>) -> Result<Vec<Pool>, Invalid> {
+fn pools(all: Vec<LargestWorker>) -> Result<Vec<Pool>, InvalidConfigError> {
     let mut names = BTreeSet::new();
     all.into_iter()
         .map(|pool| {

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Deserializer};
 
-use super::{Invalid, Secret, keys::Keys};
-use crate::auth::issuing::oidc::{self, Provider, Settings, Trusted, Unusable};
+use super::{InvalidConfigError, Secret, keys::Keys};
+use crate::auth::issuing::oidc::{self, Provider, Settings, SettingsError, Trusted};
 
 /// The most OpenID Connect providers of a grid.
 const MAX_PROVIDERS: usize = 16;
@@ -46,7 +46,7 @@ pub fn ports<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String
 }
 
 /// The providers of a configuration, the one of the `oidc_` keys first.
-pub fn check(keys: &Keys) -> Result<Vec<Trusted>, Invalid> {
+pub fn check(keys: &Keys) -> Result<Vec<Trusted>, InvalidConfigError> {
     let mut all = Vec::new();
     if let Some(issuer) = keys.oidc_issuer.clone().filter(|issuer| !issuer.is_empty()) {
         let written = OidcProvider {
@@ -59,11 +59,14 @@ pub fn check(keys: &Keys) -> Result<Vec<Trusted>, Invalid> {
             groups_claim: Some(keys.oidc_groups_claim.clone()),
             algorithms: Some(keys.oidc_algorithms.clone()),
         };
-        let invalid = |Unusable { field, problem }| Invalid::Authentication { key: format!("oidc_{field}"), problem };
+        let invalid = |SettingsError { field, problem }| InvalidConfigError::Authentication {
+            key: format!("oidc_{field}"),
+            problem,
+        };
         all.push(written.check(false).map_err(invalid)?);
     }
     for written in &keys.oidc_provider {
-        let invalid = |problem: &str| Invalid::Authentication {
+        let invalid = |problem: &str| InvalidConfigError::Authentication {
             key: "oidc_provider".to_owned(),
             problem: format!("`{}`: {problem}", written.alias),
         };
@@ -74,13 +77,15 @@ pub fn check(keys: &Keys) -> Result<Vec<Trusted>, Invalid> {
             return Err(invalid(&format!("a grid can have at most {MAX_PROVIDERS} providers")));
         }
         let trusted = written.clone().check(true);
-        all.push(trusted.map_err(|Unusable { field, problem }| invalid(&format!("invalid `{field}`: {problem}")))?);
+        all.push(
+            trusted.map_err(|SettingsError { field, problem }| invalid(&format!("invalid `{field}`: {problem}")))?,
+        );
     }
     Ok(all)
 }
 
 impl OidcProvider {
-    fn check(self, prefixes_groups: bool) -> Result<Trusted, Unusable> {
+    fn check(self, prefixes_groups: bool) -> Result<Trusted, SettingsError> {
         let settings = Settings {
             alias: self.alias,
             issuer: self.issuer,
@@ -94,22 +99,24 @@ impl OidcProvider {
         let redirect_ports = redirect_ports(&self.redirect_ports.unwrap_or_default())?;
         if settings.client_id.is_empty() && !(client_secret.is_empty() && redirect_ports.is_empty()) {
             let field = if redirect_ports.is_empty() { "client_secret" } else { "redirect_ports" };
-            return Err(Unusable { field, problem: "it belongs to a client; set the client id, too".to_owned() });
+            return Err(SettingsError { field, problem: "it belongs to a client; set the client id, too".to_owned() });
         }
         Ok(Trusted { settings, client_secret, redirect_ports, prefixes_groups })
     }
 }
 
-fn algorithms(text: &str) -> Result<Vec<oidc::Algorithm>, Unusable> {
-    let unknown =
-        |name| Unusable { field: "algorithms", problem: format!("`{name}` can't be used; write e.g. `RS256,ES256`") };
+fn algorithms(text: &str) -> Result<Vec<oidc::Algorithm>, SettingsError> {
+    let unknown = |name| SettingsError {
+        field: "algorithms",
+        problem: format!("`{name}` can't be used; write e.g. `RS256,ES256`"),
+    };
     text.split(',').map(|name| oidc::algorithm(name.trim()).ok_or_else(|| unknown(name))).collect()
 }
 
-fn redirect_ports(text: &str) -> Result<Vec<u16>, Unusable> {
+fn redirect_ports(text: &str) -> Result<Vec<u16>, SettingsError> {
     let listed = text.split(',').map(str::trim).filter(|port| !port.is_empty());
     let ports: Option<Vec<u16>> = listed.map(|port| port.parse().ok().filter(|port| *port >= 1_024)).collect();
-    ports.filter(|ports| ports.len() <= MAX_REDIRECT_PORTS).ok_or_else(|| Unusable {
+    ports.filter(|ports| ports.len() <= MAX_REDIRECT_PORTS).ok_or_else(|| SettingsError {
         field: "redirect_ports",
         problem: format!("`{text}` can't be used; write up to {MAX_REDIRECT_PORTS} ports from 1024 to 65535"),
     })

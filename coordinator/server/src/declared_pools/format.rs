@@ -9,7 +9,7 @@ use proto::{
 };
 use serde::Deserialize;
 
-use crate::auth::issuing::aws::{AwsRole, Settings, Unusable};
+use crate::auth::issuing::aws::{AwsRole, Settings, SettingsError};
 
 /// The highest hourly price, as for `pool set --price`.
 const MAX_PRICE: f64 = 1e6;
@@ -51,7 +51,7 @@ pub enum DeclarationError {
     #[error("invalid `labels`: {0}")]
     Labels(String),
     #[error("invalid `role`: {0}")]
-    Role(#[from] Unusable),
+    Role(#[from] SettingsError),
 }
 
 /// Parses the declaration of a pool and, if it is valid, adds the role of its workers to those of the other pools.
@@ -112,20 +112,20 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    const WHOLE: &str = r#"{"groups": ["lab-gpu"], "max": 5, "min": null, "idle_s": 300, "later": 1,
+    const FULL_EXAMPLE: &str = r#"{"groups": ["lab-gpu"], "max": 5, "min": null, "idle_s": 300, "later": 1,
         "role": "arn:aws:iam::123456789012:role/gpu", "labels": {"team": "ml"}, "prices": {"g5.xlarge": 1.006},
         "machine": {"cpus": 4, "memory_mib": 16384, "gpus": 1}, "expected_labels": {"gpu_model": "a10g", "zone": null}}"#;
 
     #[test]
     fn a_declaration_describes_the_pool_and_its_workers_role() {
         let mut roles = Vec::new();
-        let pool = parse("gpu", WHOLE, "eu-central-1", &mut roles).unwrap();
+        let pool = parse("gpu", FULL_EXAMPLE, "eu-central-1", &mut roles).unwrap();
         assert_eq!((pool.min, pool.max, pool.idle_ms, pool.boot_ms), (0, 5, Some(300_000), None));
         let machine = Capacity { cpu_milli: 4_000, memory_mib: 16_384, gpus: 1, scratch_gib: limits::SCRATCH_GIB };
         assert_eq!((pool.machine, pool.prices[0].micros_an_hour), (Some(machine), 1_006_000));
         assert_eq!(pool.labels.keys().collect::<Vec<_>>(), ["archives", "gpu_model", "images", "team"]);
         assert_eq!((roles[0].pool.as_str(), roles[0].labels.len()), ("gpu", 1));
-        let again = parse("other", WHOLE, "eu-central-1", &mut roles).unwrap_err().to_string();
+        let again = parse("other", FULL_EXAMPLE, "eu-central-1", &mut roles).unwrap_err().to_string();
         assert!(again.contains("another pool") && roles.len() == 1, "{again}");
     }
 
@@ -139,7 +139,8 @@ mod tests {
             ("role/gpu", "user/gpu", "`role`"),
         ] {
             let mut roles = Vec::new();
-            let error = parse("gpu", &WHOLE.replace(from, to), "eu-central-1", &mut roles).unwrap_err().to_string();
+            let error =
+                parse("gpu", &FULL_EXAMPLE.replace(from, to), "eu-central-1", &mut roles).unwrap_err().to_string();
             assert!(error.contains(named) && roles.is_empty(), "{error}");
         }
     }

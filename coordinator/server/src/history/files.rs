@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use replication::{Failure, Reserve};
+use replication::{ReplicaError, Reserve};
 
 use super::format::{self, Expected, Header};
 
@@ -16,7 +16,7 @@ const UNFINISHED: &str = ".new";
 
 /// The reason why a segment can't be read here. Another member has it.
 #[derive(Debug, thiserror::Error)]
-pub enum Unreadable {
+pub enum SegmentReadError {
     /// There is no file.
     #[error("{} isn't there", path.display())]
     Missing {
@@ -41,10 +41,10 @@ pub enum Unreadable {
     },
 }
 
-impl Unreadable {
+impl SegmentReadError {
     /// Whether this is worth logging. A missing file is normal on a new member.
     pub fn is_damage(&self) -> bool {
-        !matches!(self, Unreadable::Missing { .. })
+        !matches!(self, SegmentReadError::Missing { .. })
     }
 }
 
@@ -62,8 +62,8 @@ impl Files {
     /// so after a crash only the directory needs a sync.
     ///
     /// # Errors
-    /// [`Failure::Io`] and [`Failure::Sync`].
-    pub fn open(path: &Path, spare: Option<Reserve>) -> Result<Files, Failure> {
+    /// [`ReplicaError::Io`] and [`ReplicaError::Sync`].
+    pub fn open(path: &Path, spare: Option<Reserve>) -> Result<Files, ReplicaError> {
         match fs::create_dir(path) {
             Ok(()) => {
                 let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -87,8 +87,8 @@ impl Files {
     /// Makes a segment durable under its number, replacing any file of that number.
     ///
     /// # Errors
-    /// [`Failure::Io`]: it can be tried again, when there is room, say. [`Failure::Sync`] is final.
-    pub fn store(&self, number: u32, data: &[u8]) -> Result<(), Failure> {
+    /// [`ReplicaError::Io`]: it can be tried again, when there is room, say. [`ReplicaError::Sync`] is final.
+    pub fn store(&self, number: u32, data: &[u8]) -> Result<(), ReplicaError> {
         let file = format::encode(number, data);
         let path = self.file(number);
         let unfinished = self.path.join(format!("{}{UNFINISHED}", name(number)));
@@ -102,7 +102,7 @@ impl Files {
         self.directory.sync_all().map_err(sync_failed(&self.path))
     }
 
-    fn write(&self, path: &Path, bytes: &[u8]) -> Result<(), Failure> {
+    fn write(&self, path: &Path, bytes: &[u8]) -> Result<(), ReplicaError> {
         if let Some(spare) = &self.spare {
             let free = spare.free_bytes().map_err(failed("look at the disk of", path))?;
             if free < spare.bytes().saturating_add(bytes.len() as u64) {
@@ -133,30 +133,30 @@ impl Files {
     }
 
     /// A segment's bytes, verified; without `expected`, by its file's header alone.
-    pub fn read(&self, number: u32, expected: Option<&Expected>) -> Result<Bytes, Unreadable> {
+    pub fn read(&self, number: u32, expected: Option<&Expected>) -> Result<Bytes, SegmentReadError> {
         let path = self.file(number);
         let file = match fs::read(&path) {
             Ok(file) => file,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(Unreadable::Missing { path }),
-            Err(source) => return Err(Unreadable::Io { path, source }),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(SegmentReadError::Missing { path }),
+            Err(source) => return Err(SegmentReadError::Io { path, source }),
         };
         match format::decode(&file) {
             Ok((header, _)) if header.number != number => {
-                Err(Unreadable::Damaged { path, reason: "it is another segment" })
+                Err(SegmentReadError::Damaged { path, reason: "it is another segment" })
             }
             Ok((header, _)) if expected.is_some_and(|expected| *expected != header.is) => {
-                Err(Unreadable::Damaged { path, reason: "it is not the segment that the state knows" })
+                Err(SegmentReadError::Damaged { path, reason: "it is not the segment that the state knows" })
             }
             Ok((_, data)) => Ok(data),
-            Err(reason) => Err(Unreadable::Damaged { path, reason }),
+            Err(reason) => Err(SegmentReadError::Damaged { path, reason }),
         }
     }
 
     /// The whole file of a segment, verified.
-    pub fn copy(&self, number: u32) -> Result<Bytes, Unreadable> {
+    pub fn copy(&self, number: u32) -> Result<Bytes, SegmentReadError> {
         self.read(number, None)?;
         let path = self.file(number);
-        fs::read(&path).map(Bytes::from).map_err(|source| Unreadable::Io { path, source })
+        fs::read(&path).map(Bytes::from).map_err(|source| SegmentReadError::Io { path, source })
     }
 
     /// Stores the file of a segment that comes from elsewhere, if it is the expected one.
@@ -168,7 +168,7 @@ impl Files {
         number: u32,
         file: &[u8],
         expected: &Expected,
-    ) -> Result<Result<(), &'static str>, Failure> {
+    ) -> Result<Result<(), &'static str>, ReplicaError> {
         match format::decode(file) {
             Ok((header, data)) if header.number == number && header.is == *expected => {
                 self.store(number, &data).map(Ok)
@@ -187,14 +187,14 @@ fn name(number: u32) -> String {
     format!("{PREFIX}{number:010}")
 }
 
-fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Failure + use<> {
+fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ReplicaError + use<> {
     let path = path.to_owned();
-    move |source| Failure::Io { doing, path, source }
+    move |source| ReplicaError::Io { doing, path, source }
 }
 
-fn sync_failed(path: &Path) -> impl FnOnce(io::Error) -> Failure + use<> {
+fn sync_failed(path: &Path) -> impl FnOnce(io::Error) -> ReplicaError + use<> {
     let path = path.to_owned();
-    move |source| Failure::Sync { path, source }
+    move |source| ReplicaError::Sync { path, source }
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use scheduler::Segment;
 const MAGIC: &[u8; 8] = b"MILLGHIS";
 const CHECKED: usize = 52;
 /// A segment is never larger, whatever a file says.
-const MOST_BYTES: u32 = 64 << 20;
+const MAX_BYTES: u32 = 64 << 20;
 
 /// A segment's size and checksum, as recorded in the replicated state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,7 +95,7 @@ pub(super) fn decode(file: &[u8]) -> Result<(Header, Bytes), &'static str> {
     if compressed.len() as u64 != u64::from(header.compressed) {
         return Err("its length is wrong");
     }
-    if header.is.bytes > MOST_BYTES {
+    if header.is.bytes > MAX_BYTES {
         return Err("it says that it is larger than a segment can be");
     }
     let data = lz4_flex::block::decompress(compressed, header.is.bytes as usize)

@@ -10,7 +10,7 @@ const BYTES: usize = 64 << 20;
 /// An LRU cache of archives, by segment number.
 #[derive(Debug)]
 pub struct Recent<T = Archive> {
-    kept: BTreeMap<u32, Kept<T>>,
+    kept: BTreeMap<u32, CachedSegment<T>>,
     bytes: usize,
     most_bytes: usize,
     /// A logical clock that rises with each use.
@@ -20,7 +20,7 @@ pub struct Recent<T = Archive> {
 }
 
 #[derive(Debug)]
-struct Kept<T> {
+struct CachedSegment<T> {
     archive: Arc<T>,
     bytes: usize,
     used: u64,
@@ -64,7 +64,7 @@ impl<T> Recent<T> {
             return;
         }
         self.now += 1;
-        if let Some(before) = self.kept.insert(number, Kept { archive, bytes, used: self.now }) {
+        if let Some(before) = self.kept.insert(number, CachedSegment { archive, bytes, used: self.now }) {
             self.bytes -= before.bytes;
         }
         self.bytes += bytes;

@@ -10,7 +10,7 @@ use proto::internal::call_response::Response;
 
 /// An answer is reused for this multiple of its processor time, so that polling it takes 0.5 % of a processor.
 const REUSE_FACTOR: u32 = 200;
-const LONGEST_REUSE: Duration = Duration::from_secs(30);
+const MAX_REUSE_TIME: Duration = Duration::from_secs(30);
 /// A cheaper answer is not kept, so that callers of a small grid always see their own writes.
 const EXPENSIVE: Duration = Duration::from_millis(2);
 /// An answer has up to 3 MiB.
@@ -33,7 +33,7 @@ impl Cache {
         if self.0.len() >= MAX_ANSWERS {
             self.0.pop_front();
         }
-        self.0.push_back((question.clone(), answer.clone(), now + (took * REUSE_FACTOR).min(LONGEST_REUSE)));
+        self.0.push_back((question.clone(), answer.clone(), now + (took * REUSE_FACTOR).min(MAX_REUSE_TIME)));
     }
 }
 

@@ -23,7 +23,7 @@ use crate::{
 const PAGE_BYTES: usize = 256 << 10;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Twice per sample, so that a failover loses one at most.
-const PAUSE: Duration = Duration::from_secs(FINE_STEP_S as u64 / 2);
+const POLL_INTERVAL: Duration = Duration::from_secs(FINE_STEP_S as u64 / 2);
 
 /// A page of this member's samples.
 pub async fn page(running: &Running, request: FetchSamplesRequest) -> Result<FetchSamplesResponse, Status> {
@@ -65,7 +65,7 @@ pub async fn copy(channels: Arc<Channels>, cluster_id: String, series: Series) {
                 }
             }
         }
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

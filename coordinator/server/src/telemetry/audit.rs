@@ -22,7 +22,7 @@ const FILE_BYTES: u64 = 16 << 20;
 /// The number of files that are kept.
 const FILES: usize = 16;
 /// Entries queued for a slow disk. Further entries are dropped here; the other members still record them.
-const WAITING: usize = 4_096;
+const MAX_QUEUED_ENTRIES: usize = 4_096;
 /// Bytes that are read for one line, at most.
 const LINE_BYTES: usize = 16 << 10;
 /// Bytes of a text that a caller chose. A line stays within [`LINE_BYTES`] even if JSON escapes each of them.
@@ -121,7 +121,7 @@ fn index_of(path: &Path) -> Option<u64> {
 
 /// Starts the thread that writes the audit files. It ends when its sender is gone.
 pub fn start(files: Files) -> io::Result<(SyncSender<Vec<Audited>>, JoinHandle<()>)> {
-    let (sender, inbox) = sync_channel(WAITING);
+    let (sender, inbox) = sync_channel(MAX_QUEUED_ENTRIES);
     let handle = std::thread::Builder::new().name("audit".to_owned()).spawn(move || keep(&files, &inbox))?;
     Ok((sender, handle))
 }

@@ -24,7 +24,7 @@ use crate::{
 /// The metrics' namespace, which `terraform/modules/iam` and `terraform/modules/observability` name too.
 const NAMESPACE: &str = "Millgrid/Grid";
 /// Each of an alarm's periods of a minute gets a value, also when one call fails.
-const PERIOD: Duration = Duration::from_secs(25);
+const PUBLISH_INTERVAL: Duration = Duration::from_secs(25);
 /// Timeout of one try of a call.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -55,7 +55,7 @@ pub async fn publish(member: Arc<Member>) {
             _ => {}
         }
         troubled = sent.is_err();
-        if let Ok(Err(_)) = timeout(PERIOD, leadership.wait_for(|now| now.leading != leading)).await {
+        if let Ok(Err(_)) = timeout(PUBLISH_INTERVAL, leadership.wait_for(|now| now.leading != leading)).await {
             return;
         }
     }

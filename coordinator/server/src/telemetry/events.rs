@@ -24,13 +24,13 @@ use self::{
 use crate::cluster::member::{Member, Running};
 
 /// The pause after finding the outbox empty, and after a first failure.
-const PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause doubles with each try that delivers nothing, up to this.
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+const MAX_PAUSE: Duration = Duration::from_secs(10);
 
 /// The failure of a round. Every failure is retried.
 #[derive(Debug, thiserror::Error)]
-enum NotSent {
+enum DeliveryError {
     #[error("the call to EventBridge failed: {0}")]
     Call(#[from] millgrid_aws::CallError),
     #[error("EventBridge refuses with {code}: {message}")]
@@ -52,11 +52,11 @@ pub async fn send(member: Arc<Member>) {
         reader: Reader::default(),
         unsent: Vec::new(),
     };
-    let (mut pause, mut troubled) = (PAUSE, false);
+    let (mut pause, mut troubled) = (POLL_INTERVAL, false);
     loop {
         if !running.leadership().borrow().leading {
             // The next leader sends the rest of this round.
-            (sender.reader, sender.unsent, pause) = (Reader::default(), Vec::new(), PAUSE);
+            (sender.reader, sender.unsent, pause) = (Reader::default(), Vec::new(), POLL_INTERVAL);
             if running.leadership().wait_for(|leadership| leadership.leading).await.is_err() {
                 return;
             }
@@ -64,7 +64,7 @@ pub async fn send(member: Arc<Member>) {
         let before = sender.unsent.len();
         match sender.round(&running).await {
             Ok(()) => {
-                pause = PAUSE;
+                pause = POLL_INTERVAL;
                 if std::mem::take(&mut troubled) {
                     info!("events are sent again");
                 }
@@ -73,7 +73,7 @@ pub async fn send(member: Arc<Member>) {
                 if !std::mem::replace(&mut troubled, true) {
                     warn!(%trouble, "events can't be sent; they are kept and tried again");
                 }
-                pause = if sender.unsent.len() == before { (pause * 2).min(LONGEST_PAUSE) } else { PAUSE };
+                pause = if sender.unsent.len() == before { (pause * 2).min(MAX_PAUSE) } else { POLL_INTERVAL };
                 sleep(pause).await;
             }
         }
@@ -90,11 +90,11 @@ struct Sender {
 
 impl Sender {
     /// Finishes the round that was begun, or else makes the next one.
-    async fn round(&mut self, running: &Running) -> Result<(), NotSent> {
+    async fn round(&mut self, running: &Running) -> Result<(), DeliveryError> {
         let grid = running.cluster_id();
         if self.unsent.is_empty() {
             let Some((ends, slots)) = self.reader.next(running.core.inbox()).await? else {
-                sleep(PAUSE).await;
+                sleep(POLL_INTERVAL).await;
                 return Ok(());
             };
             if let Some(bridge) = &self.bridge {

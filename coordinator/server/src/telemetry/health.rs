@@ -18,7 +18,7 @@ const CONNECTIONS: usize = 256;
 /// Timeout for reading a request's headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest life of a connection, so that a peer that never reads can't hold a slot.
-const LIFE: Duration = Duration::from_secs(60);
+const MAX_CONNECTION_AGE: Duration = Duration::from_secs(60);
 
 /// Serves for as long as the process lives.
 pub async fn serve(member: Arc<Member>, listener: TcpListener) {
@@ -33,7 +33,8 @@ pub async fn serve(member: Arc<Member>, listener: TcpListener) {
             if balancer::caller(&mut stream, address, &member.config.proxy_subnets).await.is_err() {
                 return;
             }
-            let _ = timeout(LIFE, converse(member, Box::new(stream), HEADER_TIMEOUT, 8 << 10, answer)).await;
+            let _ =
+                timeout(MAX_CONNECTION_AGE, converse(member, Box::new(stream), HEADER_TIMEOUT, 8 << 10, answer)).await;
             drop(permit);
         });
     }

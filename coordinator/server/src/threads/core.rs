@@ -23,23 +23,23 @@ use crate::{
     insights::Insights,
     telemetry::metrics::Metrics,
     threads::{
-        activity::Duty,
+        activity::CoreActivity,
         inbox::{Inbox, Message},
     },
 };
 
 /// The longest interval between two ticks of the core.
 const TICK: Duration = Duration::from_millis(50);
-/// Under load, the pause between reads of the clients' lane: so long per waiting call, up to a maximum. It batches
+/// Under load, the pause between reads of the clients' lane: this long per waiting call, up to a maximum. It batches
 /// calls, since each proposal or read round wakes threads on all three members, which costs far more than the calls
 /// themselves. Messages of consensus and workers are not delayed.
-const PACE_A_CALL: Duration = Duration::from_micros(60);
-const PACE_AT_MOST: Duration = Duration::from_micros(2_500);
+const BATCH_DELAY_PER_CALL: Duration = Duration::from_micros(60);
+const MAX_BATCH_DELAY: Duration = Duration::from_micros(2_500);
 /// The number of waiting calls from which clients are paced. A lone caller is never delayed.
 const LOAD: usize = 8;
 /// The load estimate decays by one part in this many each round. The current count alone would mislead, as it drops to
 /// zero whenever a batch is answered.
-const FORGET: usize = 8;
+const LOAD_DECAY_DIVISOR: usize = 8;
 
 /// The values that other threads can read without a call to the core.
 pub struct Published {
@@ -58,7 +58,7 @@ pub struct Parts {
     /// The core thread's inbox.
     pub inbox: Arc<Inbox>,
     /// The core's current work and open calls, shared with other threads.
-    pub duty: Arc<Duty>,
+    pub duty: Arc<CoreActivity>,
     /// A sender that never sends. It is dropped with the thread, which ends the watchdog.
     #[allow(dead_code)]
     pub lives: std::sync::mpsc::Sender<Infallible>,
@@ -131,7 +131,7 @@ impl Thread {
             self.pauses.begin_round();
             if taken.clients {
                 listened = Instant::now();
-                self.load -= self.load.div_ceil(FORGET);
+                self.load -= self.load.div_ceil(LOAD_DECAY_DIVISOR);
             }
             let (now, wall) = (clock::boot_ms(), clock::wall_ms());
             self.parts.core.allow_writes_until(self.parts.lease.until_ms());
@@ -147,7 +147,7 @@ impl Thread {
                 next_tick = Instant::now() + TICK;
                 self.parts.insights.tick(&self.parts.core, wall);
                 let figures = self.parts.core.figures();
-                self.look_at_clock(figures.clock_jumps);
+                self.check_wall_clock(figures.clock_jumps);
                 if let Ok(mut published) = self.parts.published.figures.write() {
                     *published = figures;
                 }
@@ -162,7 +162,7 @@ impl Thread {
     }
 
     /// Logs when the wall clock jumps, or starts or stops differing from the other members'.
-    fn look_at_clock(&mut self, jumps: u64) {
+    fn check_wall_clock(&mut self, jumps: u64) {
         let off_ms = self.parts.core.clock_off_ms();
         let clock = (off_ms != 0, jumps);
         if clock == self.clock {
@@ -185,7 +185,7 @@ impl Thread {
     fn pace(&self) -> Duration {
         match self.load {
             few if few < LOAD => Duration::ZERO,
-            many => (PACE_A_CALL * u32::try_from(many).unwrap_or(u32::MAX)).min(PACE_AT_MOST),
+            many => (BATCH_DELAY_PER_CALL * u32::try_from(many).unwrap_or(u32::MAX)).min(MAX_BATCH_DELAY),
         }
     }
 
@@ -223,8 +223,10 @@ impl Thread {
         self.parts.published.applied.send_if_modified(|applied| std::mem::replace(applied, index) != index);
         for output in self.parts.core.flush(now, wall) {
             match output {
-                Effect::Propose { sequence, data } => self.tell_replica(Step::Propose(Proposal { id: sequence, data })),
-                Effect::Read { context } => self.tell_replica(Step::Read { context }),
+                Effect::Propose { sequence, data } => {
+                    self.send_to_replica(Step::Propose(Proposal { id: sequence, data }))
+                }
+                Effect::Read { context } => self.send_to_replica(Step::Read { context }),
                 Effect::Respond { call, response } => self.deliver(call, Delivery::Message(Box::new(response))),
                 Effect::Finish { call, result } => {
                     self.deliver(call, Delivery::End(result.err().map(Box::new)));
@@ -275,7 +277,7 @@ impl Thread {
     }
 
     /// Waits for room if it must: the replica thread never waits for this one. An error means that it is ending.
-    fn tell_replica(&self, input: Step) {
+    fn send_to_replica(&self, input: Step) {
         let _ = self.parts.replica.send(replica::Message::Step(input));
     }
 

@@ -16,7 +16,7 @@ use tracing::info;
 use crate::threads::inbox::Inbox;
 
 /// A computation that takes longer is logged.
-const SLOW: Duration = Duration::from_secs(1);
+const SLOW_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// A state to digest, and its applied index.
 pub struct Message {
@@ -39,7 +39,7 @@ pub fn start(core: Arc<Inbox>) -> std::io::Result<(Sender<Message>, JoinHandle<(
             });
             drop(state);
             let took = begun.elapsed();
-            if took > SLOW {
+            if took > SLOW_THRESHOLD {
                 info!(index, seconds = took.as_secs_f64(), "digest of the whole state computed");
             }
             core.push(Input::Digested { index, digest, took_ms: took.as_millis() as u64 });

@@ -67,12 +67,12 @@ impl History {
 
     /// Answers the core with the decoded segments.
     pub fn read(&self, ticket: u64, segments: Vec<(u32, Segment)>) {
-        let _ = self.reader.send(reading::Message::Read { asker: reading::Asker::Core(ticket), segments });
+        let _ = self.reader.send(reading::Message::Read { asker: reading::ReadRecipient::Core(ticket), segments });
     }
 
     /// Like `read`, but answers on a channel instead of to the core.
     pub fn read_for(&self, answer: oneshot::Sender<Archives>, segments: Vec<(u32, Segment)>) {
-        let _ = self.reader.send(reading::Message::Read { asker: reading::Asker::Other(answer), segments });
+        let _ = self.reader.send(reading::Message::Read { asker: reading::ReadRecipient::Other(answer), segments });
     }
 }
 

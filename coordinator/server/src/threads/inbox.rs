@@ -58,11 +58,11 @@ impl Lane {
 
 /// The lane is full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Full;
+pub struct LaneFullError;
 
 /// The result of draining the inbox.
 #[derive(Debug, Clone, Copy)]
-pub struct Taken {
+pub struct Drained {
     /// The core thread is to end.
     pub closed: bool,
     /// The batch includes messages of clients.
@@ -83,12 +83,12 @@ struct Lanes {
     clients: Bounded,
     closed: bool,
     /// The core thread's sleep state; a sender wakes a sleeping thread once.
-    asleep: Asleep,
+    asleep: WakeOn,
 }
 
 /// The lanes whose messages wake the core thread.
 #[derive(Default, Clone, Copy, PartialEq, Eq)]
-enum Asleep {
+enum WakeOn {
     /// The thread is awake.
     #[default]
     No,
@@ -106,7 +106,7 @@ struct Bounded {
 
 /// Whether a message can wait for the core thread's next wake-up, which its tick soon causes: a renewal is answered
 /// with many others, a tenth of a second later. Ten thousand workers renew 3,333 times a second.
-fn is_patient(message: &Message) -> bool {
+fn can_wait(message: &Message) -> bool {
     let Message::Input(Input::Worker { message, .. }) = message else { return false };
     matches!(message.message, Some(worker_message::Message::Renew(_)))
 }
@@ -164,8 +164,8 @@ impl Inbox {
     }
 
     /// Adds a call or a worker's message of about so many bytes, if there is room.
-    pub fn offer(&self, lane: Lane, message: Message, bytes: usize) -> Result<(), Full> {
-        self.offer_or_return(lane, message, bytes).map_err(|_| Full)
+    pub fn offer(&self, lane: Lane, message: Message, bytes: usize) -> Result<(), LaneFullError> {
+        self.offer_or_return(lane, message, bytes).map_err(|_| LaneFullError)
     }
 
     /// Like `offer`, but returns the message if the lane is full, so that it can be offered again.
@@ -179,7 +179,7 @@ impl Inbox {
         if bounded.messages.len() >= messages || bounded.bytes + bytes > limit {
             return Err(message);
         }
-        let patient = is_patient(&message);
+        let patient = can_wait(&message);
         bounded.push(message, bytes);
         if !patient {
             self.wake(lanes, Some(lane));
@@ -200,27 +200,27 @@ impl Inbox {
 
     /// Moves the waiting messages into `into`, in the order of the lanes; blocks for at most `wait`. Clients wait until
     /// `clients_from`.
-    pub fn take(&self, into: &mut Vec<Message>, wait: Duration, clients_from: Instant) -> Taken {
+    pub fn take(&self, into: &mut Vec<Message>, wait: Duration, clients_from: Instant) -> Drained {
         let mut now = Instant::now();
         let end = now + wait;
         let mut lanes = self.lanes();
         let mut shut = now < clients_from;
         while now < end && lanes.nothing_but_clients() && (shut || lanes.clients.messages.is_empty()) {
-            lanes.asleep = if shut { Asleep::ButForClients } else { Asleep::ForAll };
+            lanes.asleep = if shut { WakeOn::ButForClients } else { WakeOn::ForAll };
             let until = if shut { end.min(clients_from) } else { end };
             let waited = self.filled.wait_timeout(lanes, until.saturating_duration_since(now));
             (lanes, _) = waited.unwrap_or_else(PoisonError::into_inner);
             now = Instant::now();
             shut = now < clients_from;
         }
-        lanes.asleep = Asleep::No;
+        lanes.asleep = WakeOn::No;
         into.extend(lanes.consensus.drain(..));
         lanes.workers.take(into);
         let before = into.len();
         if !shut {
             lanes.clients.take(into);
         }
-        Taken { closed: lanes.closed, clients: into.len() > before }
+        Drained { closed: lanes.closed, clients: into.len() > before }
     }
 
     /// Ends the core thread.
@@ -232,12 +232,12 @@ impl Inbox {
 
     fn wake(&self, mut lanes: MutexGuard<'_, Lanes>, lane: Option<Lane>) {
         let wakes = match lanes.asleep {
-            Asleep::No => false,
-            Asleep::ForAll => true,
-            Asleep::ButForClients => lane != Some(Lane::Clients),
+            WakeOn::No => false,
+            WakeOn::ForAll => true,
+            WakeOn::ButForClients => lane != Some(Lane::Clients),
         };
         if wakes {
-            lanes.asleep = Asleep::No;
+            lanes.asleep = WakeOn::No;
         }
         drop(lanes);
         // Notifying costs a system call even without a waiter, so it is done only when needed.
@@ -291,7 +291,7 @@ mod tests {
     fn a_full_lane_of_clients_leaves_room_for_workers_and_for_hanging_up() {
         let inbox = Inbox::default();
         inbox.offer(Lane::Clients, renewal(1), CLIENT_BYTES).unwrap();
-        assert_eq!(inbox.offer(Lane::Clients, renewal(1), 1), Err(Full));
+        assert_eq!(inbox.offer(Lane::Clients, renewal(1), 1), Err(LaneFullError));
         inbox.offer(Lane::Workers, renewal(2), 10).unwrap();
         inbox.follow(Lane::Clients, Input::Hangup { call: CallId(1) });
         assert_eq!(taken(&inbox), [2, 1, 1]);

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use replication::{Compaction, Failure, FileLog, Input, SnapshotFiles, Write};
+use replication::{Compaction, FileLog, Input, ReplicaError, SnapshotFiles, Write};
 use tracing::{info, warn};
 
 use super::{
@@ -16,7 +16,7 @@ use super::{
 use crate::{exit::Ending, telemetry::metrics::Metrics};
 
 /// After this long without a write, `FileLog::idle` is called.
-const IDLE: Duration = Duration::from_millis(100);
+const IDLE_TIMEOUT: Duration = Duration::from_millis(100);
 /// A sync that takes longer is logged as a warning.
 const SLOW_SYNC: Duration = Duration::from_millis(500);
 
@@ -55,9 +55,9 @@ struct Thread {
 }
 
 impl Thread {
-    fn run(mut self, inbox: &Receiver<Message>) -> Result<(), Failure> {
+    fn run(mut self, inbox: &Receiver<Message>) -> Result<(), ReplicaError> {
         loop {
-            let mut next = match inbox.recv(Some(IDLE)) {
+            let mut next = match inbox.recv(Some(IDLE_TIMEOUT)) {
                 Ok(message) => Some(message),
                 Err(RecvTimeoutError::Timeout) => {
                     self.log.idle()?;
@@ -103,7 +103,7 @@ impl Thread {
         }
     }
 
-    fn compact(&mut self, compaction: &Compaction) -> Result<(), Failure> {
+    fn compact(&mut self, compaction: &Compaction) -> Result<(), ReplicaError> {
         self.log.compact(compaction)?;
         self.snapshots.lock().unwrap_or_else(PoisonError::into_inner).prune(compaction.snapshot.index)?;
         info!(

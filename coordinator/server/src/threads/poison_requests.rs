@@ -32,7 +32,7 @@ const KEPT_BYTES: usize = 512;
 
 /// The record of an open request, by which it is identified if it stalls the core.
 #[derive(Debug)]
-pub struct Asked {
+pub struct RequestRecord {
     caller: Caller,
     /// The encoded request, truncated to `KEPT_BYTES`.
     bytes: Vec<u8>,
@@ -42,7 +42,7 @@ pub struct Asked {
     hash: Option<blake3::Hash>,
 }
 
-impl Asked {
+impl RequestRecord {
     /// Records a request.
     pub fn new(caller: &Caller, request: &call_request::Request) -> Self {
         // A task's request is attributed to its job, whichever attempt makes it and whichever worker forwards it.
@@ -81,22 +81,22 @@ impl Asked {
 
 /// The requests that are refused, and the channel that announces new ones.
 #[derive(Default)]
-pub struct Culprits {
-    known: Mutex<Vec<Known>>,
+pub struct PoisonRequests {
+    known: Mutex<Vec<BlockedRequest>>,
     /// Whether `known` has entries. It is nearly always empty, and checks then skip the lock.
     any: AtomicBool,
     news: watch::Sender<()>,
 }
 
 #[derive(Debug, Clone)]
-struct Known {
+struct BlockedRequest {
     culprit: Culprit,
     until: Instant,
 }
 
-impl Culprits {
+impl PoisonRequests {
     /// Refuses this request from now on. Requests of coordinators are exempt.
-    pub fn add(&self, asked: &Asked) {
+    pub fn add(&self, asked: &RequestRecord) {
         // A stream's opening request says nothing about the slow message, so the caller may open another stream.
         let is_stream = matches!(asked.method().as_str(), "WorkerConnect" | "StreamConnect");
         if asked.caller.role() != Role::Coordinator && !is_stream {
@@ -119,10 +119,10 @@ impl Culprits {
         known.retain(|one| one.until > now);
         let before = known.len();
         for culprit in culprits.into_iter().filter(|culprit| culprit.left_ms >= FORGOTTEN_MS) {
-            let same = |one: &Known| one.culprit.caller == culprit.caller && one.culprit.hash == culprit.hash;
+            let same = |one: &BlockedRequest| one.culprit.caller == culprit.caller && one.culprit.hash == culprit.hash;
             if !known.iter().any(same) {
                 let until = now + Duration::from_millis(culprit.left_ms).min(MEMORY);
-                known.push(Known { culprit, until });
+                known.push(BlockedRequest { culprit, until });
             }
         }
         let added = known.len() > before;
@@ -144,7 +144,7 @@ impl Culprits {
         let mut known = self.lock();
         known.retain(|one| one.until > now);
         self.any.store(!known.is_empty(), Ordering::Relaxed);
-        let left_ms = |one: &Known| (one.until - now).as_millis() as u64;
+        let left_ms = |one: &BlockedRequest| (one.until - now).as_millis() as u64;
         known.iter().map(|one| Culprit { left_ms: left_ms(one), ..one.culprit.clone() }).collect()
     }
 
@@ -154,7 +154,7 @@ impl Culprits {
     }
 
     /// Refuses a request that held a coordinator up, or one of a caller whose requests of this kind do so again and again.
-    pub fn check(&self, asked: &Asked) -> Result<(), Refusal> {
+    pub fn check(&self, asked: &RequestRecord) -> Result<(), Refusal> {
         if !self.any.load(Ordering::Relaxed) {
             return Ok(());
         }
@@ -166,7 +166,7 @@ impl Culprits {
         if same || alike >= PATTERN { Err(refusal()) } else { Ok(()) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<Known>> {
+    fn lock(&self) -> MutexGuard<'_, Vec<BlockedRequest>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -188,14 +188,17 @@ mod tests {
 
     use super::*;
 
-    fn list(caller: &str, job_id: u64) -> Asked {
+    fn list(caller: &str, job_id: u64) -> RequestRecord {
         let caller = Caller { name: caller.to_owned(), role: Role::Client.into(), ..Caller::default() };
-        Asked::new(&caller, &call_request::Request::ListTasks(ListTasksRequest { job_id, ..Default::default() }))
+        RequestRecord::new(
+            &caller,
+            &call_request::Request::ListTasks(ListTasksRequest { job_id, ..Default::default() }),
+        )
     }
 
     #[test]
     fn what_held_one_member_up_is_refused_by_the_others() {
-        let (here, there) = (Culprits::default(), Culprits::default());
+        let (here, there) = (PoisonRequests::default(), PoisonRequests::default());
         let news = there.news();
         here.add(&list("eve", 1));
         there.learn(here.told());
@@ -209,24 +212,24 @@ mod tests {
 
     #[test]
     fn whoever_varies_it_again_and_again_is_refused_all_of_it() {
-        let culprits = Culprits::default();
+        let culprits = PoisonRequests::default();
         (1..=3).for_each(|job| culprits.add(&list("eve", job)));
         assert!(culprits.check(&list("eve", 4)).is_err());
         assert_eq!(culprits.check(&list("ann", 4)), Ok(()));
         let caller = Caller { name: "eve".to_owned(), role: Role::Client.into(), ..Caller::default() };
         let cancel = call_request::Request::CancelJob(CancelJobRequest::default());
-        assert_eq!(culprits.check(&Asked::new(&caller, &cancel)), Ok(()));
+        assert_eq!(culprits.check(&RequestRecord::new(&caller, &cancel)), Ok(()));
     }
 
     #[test]
     fn what_a_task_asks_is_its_jobs_and_not_its_workers() {
-        let culprits = Culprits::default();
+        let culprits = PoisonRequests::default();
         let of_task = |job_id: u64, attempt: u32, asked: u64| {
             let asked = call_request::Request::ListTasks(ListTasksRequest { job_id: asked, ..Default::default() });
             let (attempt, asked) = (AttemptKey { job_id, ordinal: 0, attempt }, CallRequest { request: Some(asked) });
             let call = TaskCall { attempt: Some(attempt), request: Some(Box::new(asked)) };
             let caller = Caller { name: "worker-1".to_owned(), role: Role::Worker.into(), ..Caller::default() };
-            Asked::new(&caller, &call_request::Request::TaskCall(Box::new(call)))
+            RequestRecord::new(&caller, &call_request::Request::TaskCall(Box::new(call)))
         };
         (1..=3).for_each(|asked| culprits.add(&of_task(7, 1, asked)));
         assert!(culprits.check(&of_task(7, 2, 1)).is_err());
@@ -235,7 +238,7 @@ mod tests {
 
     #[test]
     fn no_more_than_so_many_are_remembered() {
-        let culprits = Culprits::default();
+        let culprits = PoisonRequests::default();
         (0..1_000).for_each(|job| culprits.add(&list(&format!("eve-{job}"), job)));
         assert_eq!(culprits.told().len(), KNOWN);
         assert!(culprits.check(&list("eve-999", 999)).is_err());
@@ -246,7 +249,7 @@ mod tests {
         assert_eq!(list("eve", 1).method(), "ListTasks");
         let reason = "x".repeat(2 * KEPT_BYTES);
         let cancel = CancelJobRequest { reason, ..CancelJobRequest::default() };
-        let asked = Asked::new(&Caller::default(), &call_request::Request::CancelJob(cancel));
+        let asked = RequestRecord::new(&Caller::default(), &call_request::Request::CancelJob(cancel));
         assert_eq!((asked.method().as_str(), asked.bytes.len()), ("CancelJob", KEPT_BYTES));
     }
 }

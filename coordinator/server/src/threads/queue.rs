@@ -10,11 +10,11 @@ use std::{
 
 /// The receiver was dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Gone;
+pub struct DisconnectedError;
 
 /// The reason why a message was not taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NotSent {
+pub enum SendError {
     /// There is no room.
     Full,
     /// The receiver was dropped.
@@ -86,7 +86,7 @@ impl<T> Sender<T> {
     ///
     /// # Errors
     /// When the receiver is gone.
-    pub fn send(&self, message: T) -> Result<(), Gone> {
+    pub fn send(&self, message: T) -> Result<(), DisconnectedError> {
         let mut state = self.0.lock();
         while state.messages.len() >= self.0.limit && state.received {
             state.waiting += 1;
@@ -94,7 +94,7 @@ impl<T> Sender<T> {
             state.waiting -= 1;
         }
         if !state.received {
-            return Err(Gone);
+            return Err(DisconnectedError);
         }
         self.0.push(state, message);
         Ok(())
@@ -104,13 +104,13 @@ impl<T> Sender<T> {
     ///
     /// # Errors
     /// The queue is full, or the receiver is gone.
-    pub fn try_send(&self, message: T) -> Result<(), NotSent> {
+    pub fn try_send(&self, message: T) -> Result<(), SendError> {
         let state = self.0.lock();
         if !state.received {
-            return Err(NotSent::Gone);
+            return Err(SendError::Gone);
         }
         if state.messages.len() >= self.0.limit {
-            return Err(NotSent::Full);
+            return Err(SendError::Full);
         }
         self.0.push(state, message);
         Ok(())
@@ -191,7 +191,7 @@ mod tests {
 
     use super::*;
 
-    const LONG: Option<Duration> = Some(Duration::from_secs(60));
+    const LONG_TIMEOUT: Option<Duration> = Some(Duration::from_secs(60));
 
     #[test]
     fn messages_come_in_their_order_and_the_end_behind_them() {
@@ -199,7 +199,7 @@ mod tests {
         let other = sender.clone();
         assert_eq!((sender.send(1), other.send(2)), (Ok(()), Ok(())));
         drop((sender, other));
-        assert_eq!((receiver.recv(LONG), receiver.recv(None)), (Ok(1), Ok(2)));
+        assert_eq!((receiver.recv(LONG_TIMEOUT), receiver.recv(None)), (Ok(1), Ok(2)));
         assert_eq!(receiver.recv(None), Err(RecvTimeoutError::Disconnected));
     }
 
@@ -215,10 +215,10 @@ mod tests {
     fn a_full_queue_refuses_or_holds_up_until_there_is_room() {
         let (sender, receiver) = bounded(1);
         assert_eq!(sender.try_send(0), Ok(()));
-        assert_eq!(sender.try_send(1), Err(NotSent::Full));
+        assert_eq!(sender.try_send(1), Err(SendError::Full));
         thread::scope(|scope| {
             scope.spawn(|| (1..1_000).for_each(|number| assert_eq!(sender.send(number), Ok(()))));
-            (0..1_000).for_each(|number| assert_eq!(receiver.recv(LONG), Ok(number)));
+            (0..1_000).for_each(|number| assert_eq!(receiver.recv(LONG_TIMEOUT), Ok(number)));
         });
     }
 
@@ -229,9 +229,9 @@ mod tests {
         thread::scope(|scope| {
             let waits = scope.spawn(|| sender.send(1));
             drop(receiver);
-            assert_eq!(waits.join().ok(), Some(Err(Gone)));
+            assert_eq!(waits.join().ok(), Some(Err(DisconnectedError)));
         });
-        assert_eq!((sender.send(2), sender.try_send(2)), (Err(Gone), Err(NotSent::Gone)));
+        assert_eq!((sender.send(2), sender.try_send(2)), (Err(DisconnectedError), Err(SendError::Gone)));
     }
 
     #[test]

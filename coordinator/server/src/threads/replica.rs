@@ -30,7 +30,7 @@ use crate::{
 /// The replica's tick interval. Ticks missed in a stall are skipped: a burst of them would depose a healthy leader.
 const TICK: Duration = Duration::from_millis(replication::TICK_MS);
 /// Inputs that may wait; further messages from peers are dropped, as by a lossy network.
-const WAITING: usize = 65_536;
+const MAX_QUEUED_INPUTS: usize = 65_536;
 /// Inputs of one round.
 const ROUND: usize = 4_096;
 
@@ -72,7 +72,7 @@ pub struct Parts {
 
 /// Creates the thread's inbox. It exists before the thread, whose parts need its sender.
 pub fn channel() -> (queue::Sender<Message>, Receiver<Message>) {
-    queue::bounded(WAITING)
+    queue::bounded(MAX_QUEUED_INPUTS)
 }
 
 /// Starts the thread. It ends at [`Message::Stop`].
@@ -97,7 +97,7 @@ impl Thread {
         let mut next_tick = Instant::now() + TICK;
         loop {
             let received = inbox.recv(Some(next_tick.saturating_duration_since(Instant::now())));
-            self.look_at_applied();
+            self.poll_applied_index();
             match received {
                 Ok(message) => {
                     let mut waiting =
@@ -126,7 +126,7 @@ impl Thread {
     }
 
     /// Passes the core's applied index to the replica. Polling suffices: the index matters only with the next input.
-    fn look_at_applied(&mut self) {
+    fn poll_applied_index(&mut self) {
         if self.parts.applied.has_changed().unwrap_or(false) {
             let index = *self.parts.applied.borrow_and_update();
             self.step(Input::Applied { index });
@@ -200,10 +200,10 @@ impl Thread {
             self.parts.peers.send_snapshot(message);
         }
         if let Some(write) = outputs.write {
-            self.tell_log(log::Message::Write(write));
+            self.send_to_log(log::Message::Write(write));
         }
         if let Some(compaction) = outputs.compact {
-            self.tell_log(log::Message::Compact(compaction));
+            self.send_to_log(log::Message::Compact(compaction));
         }
         if let Some(metadata) = outputs.install {
             info!(index = metadata.index, "a snapshot of the leader's replaces the state");
@@ -258,7 +258,7 @@ impl Thread {
         }
     }
 
-    fn tell_log(&self, message: log::Message) {
+    fn send_to_log(&self, message: log::Message) {
         if self.parts.log.send(message).is_err() {
             // The log thread has failed and reported why; no further write will be acknowledged.
             self.parts.ending.end(Exit::Failed);

@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use coordinator_core::Input as CoreInput;
-use replication::{Configuration, Failure, Input, SnapshotFiles, SnapshotMetadata, Snapshots, Volume};
+use replication::{Configuration, Input, ReplicaError, SnapshotFiles, SnapshotMetadata, Snapshots, Volume};
 use scheduler::State;
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -19,8 +19,8 @@ use tracing::{info, warn};
 use super::{queue, replica};
 use crate::{cluster::address_book::Roster, exit::Ending, telemetry::metrics::Metrics, threads::inbox::Inbox};
 
-/// Bytes a second that are written.
-const PACE: f64 = (64 << 20) as f64;
+/// The rate at which a snapshot is written.
+const WRITE_BYTES_PER_SECOND: f64 = (64 << 20) as f64;
 /// A piece is never larger, whatever the file says.
 const PIECE_BYTES: usize = 256 << 20;
 
@@ -34,14 +34,14 @@ pub enum Message {
 
 /// The newest snapshot that is whole and durable here.
 #[derive(Debug, Clone)]
-pub struct Newest {
+pub struct NewestSnapshot {
     /// The snapshot's metadata.
     pub metadata: SnapshotMetadata,
     /// The number of history segments that the snapshot refers to.
     pub segments: u32,
 }
 
-impl Newest {
+impl NewestSnapshot {
     /// Describes a stored snapshot of `state`.
     pub fn of(metadata: SnapshotMetadata, state: &State) -> Self {
         Self { metadata, segments: state.segments().len() as u32 }
@@ -51,7 +51,7 @@ impl Newest {
 /// The snapshot thread's dependencies.
 pub struct Parts {
     /// Publishes the newest stored snapshot.
-    pub newest: watch::Sender<Option<Newest>>,
+    pub newest: watch::Sender<Option<NewestSnapshot>>,
     /// The files.
     pub files: Arc<Mutex<SnapshotFiles>>,
     /// The roster, whose configuration is part of each snapshot.
@@ -82,19 +82,19 @@ pub fn start(parts: Parts) -> std::io::Result<(Sender<Message>, JoinHandle<()>)>
 
 /// The reason why a snapshot can't be loaded.
 #[derive(Debug, thiserror::Error)]
-pub enum Unloadable {
+pub enum SnapshotLoadError {
     /// The file is damaged.
     #[error(transparent)]
-    Failure(#[from] Failure),
+    Failure(#[from] ReplicaError),
     /// The file is intact, but this release can't decode it.
     #[error("snapshot {index} can't be read: {reason}")]
     Malformed { index: u64, reason: String },
 }
 
 /// Reads a snapshot's state.
-pub fn load(files: &Mutex<SnapshotFiles>, metadata: &SnapshotMetadata) -> Result<State, Unloadable> {
+pub fn load(files: &Mutex<SnapshotFiles>, metadata: &SnapshotMetadata) -> Result<State, SnapshotLoadError> {
     let content = files.lock().unwrap_or_else(PoisonError::into_inner).load(metadata)?;
-    decode(&content.into()).map_err(|reason| Unloadable::Malformed { index: metadata.index, reason })
+    decode(&content.into()).map_err(|reason| SnapshotLoadError::Malformed { index: metadata.index, reason })
 }
 
 /// Decodes a snapshot's content into a state.
@@ -115,7 +115,7 @@ impl Parts {
         let begun = Instant::now();
         let result = write(&self.files, index, term, &self.roster.configuration_at(index), &state);
         if let Ok(metadata) = &result {
-            self.newest.send_replace(Some(Newest::of(metadata.clone(), &state)));
+            self.newest.send_replace(Some(NewestSnapshot::of(metadata.clone(), &state)));
         }
         drop(state);
         let stored = result.is_ok();
@@ -137,11 +137,11 @@ impl Parts {
         match load(&self.files, &metadata) {
             Ok(state) => {
                 info!(index = metadata.index, seconds = begun.elapsed().as_secs_f64(), "snapshot loaded");
-                self.newest.send_replace(Some(Newest::of(metadata.clone(), &state)));
+                self.newest.send_replace(Some(NewestSnapshot::of(metadata.clone(), &state)));
                 self.core.push(CoreInput::Restored { index: metadata.index, state: Box::new(state) });
                 let _ = self.replica.send(replica::Message::Loaded(metadata));
             }
-            Err(Unloadable::Failure(failure)) => self.ending.fail(&failure),
+            Err(SnapshotLoadError::Failure(failure)) => self.ending.fail(&failure),
             Err(malformed) => {
                 tracing::error!(%malformed, "this coordinator can't go on");
                 self.ending.end(crate::exit::Exit::Corrupt);
@@ -157,14 +157,14 @@ fn write<V: Volume>(
     term: u64,
     members: &Configuration,
     state: &State,
-) -> Result<SnapshotMetadata, Failure> {
+) -> Result<SnapshotMetadata, ReplicaError> {
     let locked = || files.lock().unwrap_or_else(PoisonError::into_inner);
     let mut incoming = locked().begin(index, term, members)?;
     for piece in state.encode() {
         let begun = Instant::now();
         let compressed = compress(&piece);
         locked().write(&mut incoming, &compressed)?;
-        let due = Duration::from_secs_f64(compressed.len() as f64 / PACE);
+        let due = Duration::from_secs_f64(compressed.len() as f64 / WRITE_BYTES_PER_SECOND);
         sleep(due.saturating_sub(begun.elapsed()));
     }
     locked().finish(incoming)

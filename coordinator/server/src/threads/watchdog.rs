@@ -1,7 +1,7 @@
 //! Detects a stalled core thread. Without this a leader with a stalled core but a healthy replica would go on leading:
 //! no caller would be served, and no member would take over.
 //!
-//! When [`PATIENCE`] checks find the core in the same round, the watchdog logs what the core is working on; if that is
+//! When [`CHECKS_UNTIL_STALL`] checks find the core in the same round, the watchdog logs what the core is working on; if that is
 //! one call, every member refuses the same request for a while. Then leadership is handed on, and the calls that wait
 //! here are ended, so that their callers ask the next leader. A core that doesn't come back at all ends the process.
 
@@ -28,15 +28,15 @@ use crate::{
     api::calls::leader_changed,
     cluster::leadership::Leadership,
     exit::{Ending, Exit},
-    threads::{activity::Duty, poison_requests},
+    threads::{activity::CoreActivity, poison_requests},
 };
 
 /// Interval between checks. Checks are counted instead of seconds, so that a paused machine doesn't count as a stall.
-pub const LOOK: Duration = Duration::from_millis(250);
+pub const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Checks within one round after which the core counts as stalled: 5 seconds.
-const PATIENCE: u32 = 20;
+const CHECKS_UNTIL_STALL: u32 = 20;
 /// Checks between tries to hand over leadership. The first try waits one check, so that members learn the culprit.
-const AGAIN: u32 = 4;
+const CHECKS_BETWEEN_TRANSFERS: u32 = 4;
 /// Checks after a stall is detected until the calls that wait here are ended.
 const END_CALLS: u32 = 4;
 /// Checks within one round after which the process ends if a single call causes the stall: a minute.
@@ -44,7 +44,7 @@ const LAST: u32 = 240;
 
 /// The core thread's current work, written by that thread and read by the watchdog.
 #[derive(Default)]
-pub struct Board {
+pub struct CurrentWork {
     /// A counter that rises when a round begins and when it ends, so it is odd while the core works.
     round: AtomicU64,
     work: AtomicU64,
@@ -56,7 +56,7 @@ pub struct Board {
     stuck: AtomicU64,
 }
 
-impl Board {
+impl CurrentWork {
     /// Registers the calling thread as the core's, so that its processor time can be read.
     pub fn enter(&self) {
         if let Ok(entry) = File::open("/proc/thread-self/stat") {
@@ -112,7 +112,7 @@ pub struct Parts {
     /// Interval between checks.
     pub look: Duration,
     /// The core's current work.
-    pub duty: Arc<Duty>,
+    pub duty: Arc<CoreActivity>,
     /// The replica thread.
     pub replica: queue::Sender<replica::Message>,
     /// The current leadership.
@@ -126,7 +126,7 @@ pub fn start(parts: Parts, core: Receiver<Infallible>) -> std::io::Result<JoinHa
     super::spawn("watchdog", move || {
         let mut case = Case::default();
         while let Err(RecvTimeoutError::Timeout) = core.recv_timeout(parts.look) {
-            parts.look_at_core(&mut case);
+            parts.check_core(&mut case);
         }
     })
 }
@@ -145,11 +145,11 @@ struct Case {
 }
 
 impl Parts {
-    fn look_at_core(&self, case: &mut Case) {
+    fn check_core(&self, case: &mut Case) {
         let board = &self.duty.board;
         let (round, work) = (board.round.load(Ordering::Relaxed), board.work());
         if round.is_multiple_of(2) || round != case.round {
-            if case.looks >= PATIENCE {
+            if case.looks >= CHECKS_UNTIL_STALL {
                 board.held_up.store(false, Ordering::Relaxed);
                 info!("the core is responsive again");
             }
@@ -162,7 +162,7 @@ impl Parts {
         } else {
             (case.work, case.alike, case.processor_time) = (Some(work), 1, board.processor_time());
         }
-        let Some(more) = case.looks.checked_sub(PATIENCE) else { return };
+        let Some(more) = case.looks.checked_sub(CHECKS_UNTIL_STALL) else { return };
         board.held_up.store(true, Ordering::Relaxed);
         match work {
             Work::Call(call) if self.is_guilty(case) => {
@@ -185,7 +185,7 @@ impl Parts {
         if matches!(work, Work::Entry(_)) {
             return;
         }
-        if more % AGAIN == 1 && self.leadership.borrow().leading {
+        if more % CHECKS_BETWEEN_TRANSFERS == 1 && self.leadership.borrow().leading {
             warn!("transferring leadership");
             // If the inbox is full, a later check tries again.
             let _ = self.replica.try_send(replica::Message::Step(Input::TransferLeader { to: None }));
@@ -205,7 +205,7 @@ impl Parts {
         let now = self.duty.board.processor_time();
         let busy = case.processor_time.zip(now).map(|(before, now)| now.saturating_sub(before));
         // An eighth of a processor counts as busy, since other threads may compete for it.
-        case.alike >= PATIENCE / 2 && busy.is_none_or(|busy| busy >= hundredths / 8)
+        case.alike >= CHECKS_UNTIL_STALL / 2 && busy.is_none_or(|busy| busy >= hundredths / 8)
     }
 
     fn accuse(&self, call: CallId) {

@@ -10,13 +10,13 @@ use tokio_rustls::client::TlsStream;
 use crate::support::{Authority, Node, secured};
 
 /// A timeout that is long enough for a busy machine.
-const SOON: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until the other end closes.
 async fn closed(mut stream: TlsStream<TcpStream>) -> bool {
     let mut heard = [0; 1_024];
     let read = async { while stream.read(&mut heard).await.is_ok_and(|count| count > 0) {} };
-    timeout(SOON, read).await.is_ok()
+    timeout(TIMEOUT, read).await.is_ok()
 }
 
 #[tokio::test(flavor = "multi_thread")]

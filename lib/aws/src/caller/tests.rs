@@ -8,7 +8,7 @@ use super::*;
 /// 2026-12-20, noon.
 const NOON: u64 = 1_797_768_000;
 
-fn signed(token: Option<&str>, region: &str) -> Result<CallerProof, NotProven> {
+fn signed(token: Option<&str>, region: &str) -> Result<CallerProof, CallerProofError> {
     let credentials = Credentials::new("AKIDEXAMPLE", "secret", token.map(str::to_owned), None, "test");
     sign_caller(credentials, region, "", "00ff", UNIX_EPOCH + Duration::from_secs(NOON))
 }
@@ -47,5 +47,5 @@ fn what_is_missing_is_named() {
     let region = signed(None, "evil.example/").unwrap_err();
     assert!(region.to_string().starts_with("`evil.example/` isn't an AWS region"), "{region}");
     // A header of two lines would be a second header.
-    assert!(matches!(signed(Some("a\r\nb: c"), "eu-central-1"), Err(NotProven::Unsigned(_))));
+    assert!(matches!(signed(Some("a\r\nb: c"), "eu-central-1"), Err(CallerProofError::Unsigned(_))));
 }

@@ -6,10 +6,10 @@ use proto::v1::{job_service_server::JobService, *};
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
-use super::Mind;
+use super::FakeState;
 
 pub struct Fake {
-    pub mind: Arc<Mutex<Mind>>,
+    pub mind: Arc<Mutex<FakeState>>,
 }
 
 type Answer<T> = Result<Response<T>, Status>;
@@ -31,7 +31,7 @@ impl JobService for Fake {
     type StreamJobsStream = Messages<StreamJobsResponse>;
 
     async fn submit_job(&self, request: Request<SubmitJobRequest>) -> Answer<Job> {
-        Mind::answer(&self.mind, &request.into_inner().request_id).await.map(Response::new)
+        FakeState::answer(&self.mind, &request.into_inner().request_id).await.map(Response::new)
     }
 
     async fn get_history(&self, _: Request<GetHistoryRequest>) -> Answer<History> {

@@ -39,7 +39,7 @@ pub use jobs::log;
 
 /// The answer to the next submit.
 #[derive(Clone, Copy)]
-pub enum Next {
+pub enum NextAnswer {
     Unavailable,
     Aborted,
     Refuse,
@@ -86,8 +86,8 @@ impl Authority {
 
 /// A fake coordinator's scripted answers and recorded requests.
 #[derive(Default)]
-pub struct Mind {
-    next: VecDeque<Next>,
+pub struct FakeState {
+    next: VecDeque<NextAnswer>,
     first_attempt_is_read: bool,
     request_ids: Vec<String>,
     rules: Option<u32>,
@@ -95,7 +95,7 @@ pub struct Mind {
 
 pub struct Coordinator {
     port: u16,
-    mind: Arc<Mutex<Mind>>,
+    mind: Arc<Mutex<FakeState>>,
     stop: Option<oneshot::Sender<()>>,
     server: Option<JoinHandle<()>>,
 }
@@ -113,7 +113,7 @@ impl Coordinator {
         let tls = ServerTlsConfig::new()
             .identity(Identity::from_pem(cert, key))
             .client_ca_root(Certificate::from_pem(authority.ca()));
-        let mind = Arc::new(Mutex::new(Mind::default()));
+        let mind = Arc::new(Mutex::new(FakeState::default()));
         let service = JobServiceServer::new(jobs::Fake { mind: mind.clone() });
         let (stop, stopped) = oneshot::channel::<()>();
         let cluster = ClusterServiceServer::new(cluster::Fake { cluster_id });
@@ -136,7 +136,7 @@ impl Coordinator {
         format!("https://127.0.0.1:{}", self.port)
     }
 
-    pub fn say(&self, next: impl IntoIterator<Item = Next>) {
+    pub fn say(&self, next: impl IntoIterator<Item = NextAnswer>) {
         self.mind.lock().unwrap().next = next.into_iter().collect();
     }
 
@@ -153,11 +153,11 @@ impl Coordinator {
     pub async fn stop(&mut self) {
         self.stop.take().unwrap().send(()).unwrap();
         self.server.take().unwrap().await.unwrap();
-        self.say(std::iter::repeat_n(Next::Unavailable, 1000));
+        self.say(std::iter::repeat_n(NextAnswer::Unavailable, 1000));
     }
 }
 
-impl Mind {
+impl FakeState {
     /// The scripted answer to a submit.
     async fn answer(mind: &Mutex<Self>, request_id: &str) -> Result<Job, Status> {
         let next = {
@@ -167,13 +167,13 @@ impl Mind {
         };
         match next {
             None => Ok(Job { id: 1, ..Job::default() }),
-            Some(Next::Unavailable) => Err(Status::unavailable("no leader")),
-            Some(Next::Aborted) => Err(Status::aborted("the leader changed")),
-            Some(Next::Silence) => {
+            Some(NextAnswer::Unavailable) => Err(Status::unavailable("no leader")),
+            Some(NextAnswer::Aborted) => Err(Status::aborted("the leader changed")),
+            Some(NextAnswer::Silence) => {
                 tokio::time::sleep(Duration::from_secs(3600)).await;
                 Err(Status::unavailable("too late"))
             }
-            Some(Next::Refuse) => {
+            Some(NextAnswer::Refuse) => {
                 let metadata = [("hint", "choose another"), ("field", "spec.name")];
                 let metadata: HashMap<String, String> =
                     metadata.map(|(key, value)| (key.to_owned(), value.to_owned())).into();

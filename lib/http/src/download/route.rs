@@ -18,7 +18,7 @@ use rustls::{ClientConfig, RootCertStore};
 use tokio::net::lookup_host;
 use url::Url;
 
-use super::{Failure, Origin};
+use super::{DownloadError, Origin};
 use crate::{address_of, has_tls, transport};
 
 /// Timeout for connecting to a host, including TLS.
@@ -46,7 +46,7 @@ impl fmt::Debug for Proxy {
 /// The resolver's error for a host without a public address.
 #[derive(Debug, thiserror::Error)]
 #[error("{0} has no public address")]
-pub(super) struct NotPublic(pub String);
+pub(super) struct PrivateAddressError(pub String);
 
 /// The operator's rules, and the clients that enforce them.
 #[derive(Debug)]
@@ -83,10 +83,10 @@ impl Routes {
     }
 
     /// The client for one request to `url`.
-    pub async fn client(&self, url: &Url) -> Result<Client, Failure> {
+    pub async fn client(&self, url: &Url) -> Result<Client, DownloadError> {
         let is_private = self.is_private(url);
         if !is_private && !has_tls(url) {
-            return Err(Failure::Address);
+            return Err(DownloadError::Address);
         }
         let Clients { public, private, proxied } = self.clients(url)?;
         let is_inward = match (address_of(url), url.domain()) {
@@ -98,7 +98,9 @@ impl Routes {
             (None, _) => false,
         };
         match proxied {
-            _ if is_inward && !is_private => Err(Failure::NotPublic(url.host_str().unwrap_or_default().to_owned())),
+            _ if is_inward && !is_private => {
+                Err(DownloadError::NotPublic(url.host_str().unwrap_or_default().to_owned()))
+            }
             Some(proxied) if !is_inward => Ok(proxied),
             _ => Ok(if is_private { private } else { public }),
         }
@@ -145,7 +147,7 @@ impl Resolve for PublicResolver {
             let public: Vec<SocketAddr> =
                 lookup_host((host.as_str(), 0)).await?.filter(|address| is_public(address.ip())).collect();
             if public.is_empty() {
-                return Err(NotPublic(host).into());
+                return Err(PrivateAddressError(host).into());
             }
             Ok(Box::new(public.into_iter()) as Addrs)
         })

@@ -80,7 +80,7 @@ fn trusting_the_server() -> io::Result<ClientConfig> {
     Ok(transport::tls_with(roots))
 }
 
-async fn fetch(mut routes: Routes, url: &str, is_public: fn(IpAddr) -> bool) -> Result<Vec<u8>, Failure> {
+async fn fetch(mut routes: Routes, url: &str, is_public: fn(IpAddr) -> bool) -> Result<Vec<u8>, DownloadError> {
     routes.is_public = is_public;
     routes.load_tls = trusting_the_server;
     let mut download = Downloader { routes: Arc::new(routes) }.get(url, 10, Options::default()).await?;
@@ -91,7 +91,7 @@ async fn fetch(mut routes: Routes, url: &str, is_public: fn(IpAddr) -> bool) -> 
     Ok(content)
 }
 
-async fn get(path: &str, is_public: fn(IpAddr) -> bool) -> Result<Vec<u8>, Failure> {
+async fn get(path: &str, is_public: fn(IpAddr) -> bool) -> Result<Vec<u8>, DownloadError> {
     fetch(Routes::default(), &format!("https://localhost:{}{path}", start_server().await), is_public).await
 }
 
@@ -123,7 +123,7 @@ async fn a_server_leads_neither_inward_nor_on_for_ever() {
         let failure = get(path, the_server).await.unwrap_err();
         assert!(!failure.may_pass() && failure.to_string().contains(word), "{path}: {failure}");
     }
-    assert!(matches!(get("/a/file", is_public).await, Err(Failure::NotPublic(_))));
+    assert!(matches!(get("/a/file", is_public).await, Err(DownloadError::NotPublic(_))));
 }
 
 #[tokio::test]
@@ -144,11 +144,11 @@ async fn a_proxy_is_asked_for_public_servers_only() {
     let routes = |private| Routes::new(private, proxy.clone());
 
     let redirected = fetch(routes(Vec::new()), &format!("{by_address}/inward"), the_server).await;
-    assert!(matches!(redirected, Err(Failure::NotPublic(_))));
+    assert!(matches!(redirected, Err(DownloadError::NotPublic(_))));
     assert!(tunnels.try_recv().unwrap().starts_with(&format!("CONNECT 127.0.0.1:{port} ")));
     for server in [by_address, by_name] {
         let url = format!("{server}/a/file");
-        assert!(matches!(fetch(routes(Vec::new()), &url, is_public).await, Err(Failure::NotPublic(_))), "{url}");
+        assert!(matches!(fetch(routes(Vec::new()), &url, is_public).await, Err(DownloadError::NotPublic(_))), "{url}");
         let listed = routes(vec![Origin::parse(&server).unwrap()]);
         assert_eq!(fetch(listed, &url, is_public).await.unwrap(), b"abcdef");
     }

@@ -14,7 +14,7 @@ use tokio::{task::JoinSet, time::sleep};
 
 use self::pages::Page;
 use super::{
-    PATIENCE,
+    TIMEOUT,
     dispatch::{Queue, SESSIONS, SHALLOW, SLOTS},
     milliseconds, shrunk,
 };
@@ -32,7 +32,7 @@ pub const BARS: [Bar; 3] = [CALLS, PAGE, CPU];
 
 const JOBS: u64 = 200_000;
 const TASKS: u64 = 1_000_000;
-const IN_A_SUBMIT: u64 = 1_000;
+const JOBS_PER_SUBMIT: u64 = 1_000;
 /// Pairs of windows, one without tabs and one with. Together they outlast the reuse of an expensive answer.
 const ROUNDS: u64 = 6;
 const WINDOW: Duration = Duration::from_secs(6);
@@ -41,16 +41,16 @@ const WINDOW: Duration = Duration::from_secs(6);
 pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let (leader, pid) = grid.leader()?;
     let mut submitter = clients::connect(grid, 1).await?.remove(0);
-    let fleet = Fleet::start(grid, SESSIONS, SLOTS, PATIENCE).await?;
-    let (submits, tasks) = (shrunk(JOBS / IN_A_SUBMIT), shrunk(TASKS));
+    let fleet = Fleet::start(grid, SESSIONS, SLOTS, TIMEOUT).await?;
+    let (submits, tasks) = (shrunk(JOBS / JOBS_PER_SUBMIT), shrunk(TASKS));
     for submit in 0..submits {
-        let specs = (0..IN_A_SUBMIT).map(|number| clients::job(format!("job-{submit}-{number}")));
+        let specs = (0..JOBS_PER_SUBMIT).map(|number| clients::job(format!("job-{submit}-{number}")));
         clients::submit_all(&mut submitter, specs.collect()).await?;
     }
     let array = clients::submit_all(&mut submitter, vec![clients::array("sweep".to_owned(), tasks)]).await?[0].id;
-    let (begun, all_tasks) = (Instant::now(), submits * IN_A_SUBMIT + tasks);
+    let (begun, all_tasks) = (Instant::now(), submits * JOBS_PER_SUBMIT + tasks);
     while fleet.now().accepted < all_tasks {
-        ensure!(begun.elapsed() < PATIENCE, "only {} of {all_tasks} tasks have ended", fleet.now().accepted);
+        ensure!(begun.elapsed() < TIMEOUT, "only {} of {all_tasks} tasks have ended", fleet.now().accepted);
         sleep(Duration::from_millis(50)).await;
     }
 
@@ -84,7 +84,7 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     figures.push(CPU.against(&[with], without));
 
     fleet.drain(grid).await?;
-    check::ends(grid, submitter, fleet.quiet(PATIENCE).await?.accepted).await?;
+    check::ends(grid, submitter, fleet.quiet(TIMEOUT).await?.accepted).await?;
     Ok(figures)
 }
 
@@ -116,7 +116,7 @@ async fn slowest_page(grid: &Loaded, array: u64) -> anyhow::Result<f64> {
     let mut npm = tokio::process::Command::new("npm");
     npm.args(["run", "--silent", "load-times", "--", link.trim(), &array.to_string()]);
     npm.current_dir(sources).kill_on_drop(true);
-    let output = tokio::time::timeout(PATIENCE, npm.output()).await;
+    let output = tokio::time::timeout(TIMEOUT, npm.output()).await;
     server.kill()?;
     server.wait()?;
     read.transpose()?;

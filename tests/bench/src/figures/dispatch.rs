@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use tokio::time::sleep;
 
-use super::PATIENCE;
+use super::TIMEOUT;
 use crate::{
     figure::{Bar, Figure, median},
     load::{Fleet, Jobs, Loaded, Snapshot, check, clients, process},
@@ -24,7 +24,7 @@ pub const SLOTS: u64 = 100;
 /// Tasks of one array.
 const ARRAY: u64 = 10_000;
 /// Arrays of one submit.
-const IN_A_SUBMIT: u64 = 100;
+const ARRAYS_PER_SUBMIT: u64 = 100;
 /// Tasks that are queued when there are few, and when there are many.
 pub const SHALLOW: u64 = 10_000;
 const DEEP: u64 = 10_000_000;
@@ -37,7 +37,7 @@ const WINDOW: Duration = Duration::from_secs(3);
 pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let (_, leader) = grid.leader()?;
     let client = clients::connect(grid, 1).await?.remove(0);
-    let fleet = Fleet::start(grid, SESSIONS, SLOTS, PATIENCE).await?;
+    let fleet = Fleet::start(grid, SESSIONS, SLOTS, TIMEOUT).await?;
     let mut queue = Queue::new(client.clone(), &fleet);
 
     let shallow = queue.windows(&fleet, leader, SHALLOW).await?;
@@ -47,7 +47,7 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
 
     // Draining stops new grants and lets the granted tasks end.
     fleet.drain(grid).await?;
-    let done = fleet.quiet(PATIENCE).await?;
+    let done = fleet.quiet(TIMEOUT).await?;
     ensure!(done.fenced == 0 && done.lost == 0, "sessions were lost: {done:?}");
     check::ends(grid, client, done.accepted).await?;
     let rates = [shallow.rates.clone(), deep.rates.clone()].concat();
@@ -112,7 +112,7 @@ impl Queue {
     /// Submits until at least so many tasks are queued.
     async fn fill(&mut self, fleet: &Fleet, depth: u64) -> anyhow::Result<()> {
         loop {
-            let missing = depth.saturating_sub(self.queued(fleet.now())).div_ceil(ARRAY).min(IN_A_SUBMIT);
+            let missing = depth.saturating_sub(self.queued(fleet.now())).div_ceil(ARRAY).min(ARRAYS_PER_SUBMIT);
             if missing == 0 {
                 return Ok(());
             }

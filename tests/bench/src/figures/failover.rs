@@ -12,7 +12,7 @@ use anyhow::ensure;
 use e2e::CommandLine;
 use proto::v1::SubmitJobRequest;
 
-use super::PATIENCE;
+use super::TIMEOUT;
 use crate::{
     figure::{Bar, Figure},
     load::{Fleet, Loaded, check, clients, process},
@@ -35,7 +35,7 @@ const TASKS: u64 = 200_000;
 /// Measures from the kill to the answer to a submit that began right after it and was repeated, under one request id,
 /// as the client crate does it.
 pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
-    let fleet = Fleet::start(grid, SESSIONS, SLOTS, PATIENCE).await?;
+    let fleet = Fleet::start(grid, SESSIONS, SLOTS, TIMEOUT).await?;
     let client = grid.client()?;
     let (mut seconds, mut acknowledged) = (Vec::new(), Vec::new());
     // One stream of submits stays open through all the kills.
@@ -45,7 +45,7 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
         let spec = clients::array(format!("load-{round}"), TASKS);
         let load = client.jobs().submit(SubmitJobRequest { spec: Some(spec.into()), ..Default::default() }).await?;
         acknowledged.push((load.id, load.name));
-        fleet.all_attached(PATIENCE).await?;
+        fleet.all_attached(TIMEOUT).await?;
         ends_arrive(&fleet).await?;
         let (name, pid) = grid.leader()?;
         let start = Instant::now();
@@ -66,7 +66,7 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
         client.jobs().cancel(cancel(*id)).await?;
     }
     acknowledged.extend(streamed);
-    let done = fleet.quiet(PATIENCE).await?;
+    let done = fleet.quiet(TIMEOUT).await?;
     ensure!(done.lost == 0, "{} sessions were lost", done.lost);
     let own = clients::connect(grid, 1).await?.remove(0);
     check::submits(grid, own.clone(), &acknowledged).await?;
@@ -98,7 +98,7 @@ async fn stream(client: client::Grid, over: Arc<AtomicBool>) -> anyhow::Result<V
 async fn ends_arrive(fleet: &Fleet) -> anyhow::Result<()> {
     let (before, start) = (fleet.now().accepted, Instant::now());
     while fleet.now().accepted == before {
-        ensure!(start.elapsed() < PATIENCE, "no task ends any more");
+        ensure!(start.elapsed() < TIMEOUT, "no task ends any more");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     Ok(())

@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use e2e::{Environment, Running, bare_millgrid, eventually};
 use rustix::process::Signal;
 
-use super::{PATIENCE, milliseconds};
+use super::{TIMEOUT, milliseconds};
 use crate::figure::{Bar, Figure};
 
 /// The figure's name and bounds.
@@ -31,7 +31,7 @@ fn once() -> anyhow::Result<f64> {
     };
     let start = Instant::now();
     let mut dev = Running::start(&mut command(&["dev", "--ephemeral", "--state", &state]));
-    let environment = eventually("`dev env` knows the grid", PATIENCE, || {
+    let environment = eventually("`dev env` knows the grid", TIMEOUT, || {
         let output = Running::start(&mut command(&["dev", "env", "--state", &state])).output();
         (output.code == 0).then(|| Environment::parse(&output.stdout))
     });
@@ -39,6 +39,6 @@ fn once() -> anyhow::Result<f64> {
     let elapsed = milliseconds(start.elapsed());
     ensure!(dev.is_running(), "`millgrid dev` ended by itself");
     dev.signal(Signal::INT);
-    dev.ends_within(PATIENCE);
+    dev.ends_within(TIMEOUT);
     Ok(elapsed)
 }

@@ -11,7 +11,7 @@ use e2e::CommandLine;
 use proto::v1::{JobState, SubmitJobRequest, WatchJobsRequest};
 use tokio::time::sleep;
 
-use super::{PATIENCE, milliseconds};
+use super::{TIMEOUT, milliseconds};
 use crate::{
     figure::{Bar, Figure},
     load::{Jobs, Loaded, carry, check, clients},
@@ -74,7 +74,7 @@ async fn submit_and_watch(client: &Jobs, spec: proto::v1::JobSpec) -> anyhow::Re
     let job = client.submit_job(request).await.context("a submit was refused")?.into_inner();
     let watch = WatchJobsRequest { job_ids: vec![job.id], ..WatchJobsRequest::default() };
     let mut watch = client.watch_jobs(watch).await.context("a watch was refused")?.into_inner();
-    while let Some(message) = tokio::time::timeout(PATIENCE, watch.message()).await?? {
+    while let Some(message) = tokio::time::timeout(TIMEOUT, watch.message()).await?? {
         let state = message.jobs.iter().find(|seen| seen.id == job.id).map(|seen| seen.state());
         match state {
             Some(JobState::Succeeded) => return Ok((job.id, start.elapsed())),

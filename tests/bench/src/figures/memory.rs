@@ -7,7 +7,7 @@ use e2e::Options;
 use proto::v1::{GetHistoryRequest, JobSpec, JobState, ListJobsRequest, ListOutputsRequest, Output};
 use tokio::time::sleep;
 
-use super::{PATIENCE, million, shrunk};
+use super::{TIMEOUT, million, shrunk};
 use crate::{
     figure::{Bar, Figure},
     load::{Fleet, Jobs, Loaded, carry_within, check, clients, process},
@@ -21,7 +21,7 @@ const CAP_MIB: u64 = 1_024;
 /// The growth of the leader per finished job, without specs and recent log entries.
 pub async fn finished(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let clients = clients::connect(grid, million::CALLS).await?;
-    let _fleet = Fleet::start(grid, 16, 64, PATIENCE).await?;
+    let _fleet = Fleet::start(grid, 16, 64, TIMEOUT).await?;
     let (leader, pid) = grid.leader()?;
     let resident = || anyhow::Ok(process::resident_bytes(pid)? - grid.metric(&leader, "millgrid_raft_log_bytes")?);
     // The first jobs fill the bounded buffers of recent changes.
@@ -43,7 +43,7 @@ pub fn capped() -> anyhow::Result<Vec<Figure>> {
 
 async fn pass_through(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let clients = clients::connect(grid, million::CALLS).await?;
-    let _fleet = Fleet::start(grid, 16, 64, PATIENCE).await?;
+    let _fleet = Fleet::start(grid, 16, 64, TIMEOUT).await?;
     let (mut client, start) = (clients[0].clone(), Instant::now());
     let peak_after = |step: &str| {
         let peaks = ["c1", "c2", "c3"].into_iter().map(|name| process::peak_bytes(grid.pid(name)?));
@@ -87,7 +87,7 @@ async fn until_idle(mut client: Jobs) -> anyhow::Result<()> {
         if seen != Some((job.id, job.tasks)) {
             (seen, since) = (Some((job.id, job.tasks)), Instant::now());
         }
-        ensure!(since.elapsed() < PATIENCE, "job {} is stuck: {:?}", job.id, job.tasks);
+        ensure!(since.elapsed() < TIMEOUT, "job {} is stuck: {:?}", job.id, job.tasks);
         sleep(Duration::from_millis(10)).await;
     }
     Ok(())

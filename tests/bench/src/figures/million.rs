@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use proto::v1::{GetClusterStatusRequest, GetJobRequest, cluster_service_client::ClusterServiceClient};
 use tokio::{task::JoinSet, time::sleep};
 
-use super::PATIENCE;
+use super::TIMEOUT;
 use crate::{
     figure::{Bar, Figure},
     load::{Jobs, Loaded, check, clients, process},
@@ -71,7 +71,7 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let taken = snapshots(&leader)?;
     let start = Instant::now();
     while snapshots(&leader)? == taken {
-        ensure!(start.elapsed() < PATIENCE, "no snapshot is taken");
+        ensure!(start.elapsed() < TIMEOUT, "no snapshot is taken");
         acknowledged += submit(&clients, 40 * BATCH, SMALL_BATCH).await?;
     }
     let pause = grid.metric(&leader, "millgrid_snapshot_apply_pause_seconds")? * 1000.0;
@@ -135,7 +135,7 @@ pub async fn restart(grid: &Loaded, name: &str) -> anyhow::Result<f64> {
     // The kernel takes a while to free what a large process had, and it has its ports until then.
     let killed = Instant::now();
     while grid.channel(number).await.is_ok() || is_there(pid) {
-        ensure!(killed.elapsed() < PATIENCE, "`{name}` doesn't die");
+        ensure!(killed.elapsed() < TIMEOUT, "`{name}` doesn't die");
         sleep(Duration::from_millis(10)).await;
     }
     let start = Instant::now();
@@ -144,7 +144,7 @@ pub async fn restart(grid: &Loaded, name: &str) -> anyhow::Result<f64> {
         if serves(grid, number, name).await.unwrap_or(false) {
             return Ok(start.elapsed().as_secs_f64());
         }
-        ensure!(start.elapsed() < PATIENCE, "`{name}` doesn't come back");
+        ensure!(start.elapsed() < TIMEOUT, "`{name}` doesn't come back");
         sleep(Duration::from_millis(20)).await;
     }
 }
@@ -171,7 +171,7 @@ async fn replace(grid: &Loaded, name: &str) -> anyhow::Result<(f64, Vec<f64>)> {
         if now.len() == 3 && now != before {
             return Ok((start.elapsed().as_secs_f64(), waits));
         }
-        ensure!(start.elapsed() < PATIENCE, "`{name}` isn't replaced");
+        ensure!(start.elapsed() < TIMEOUT, "`{name}` isn't replaced");
     }
 }
 

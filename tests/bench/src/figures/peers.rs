@@ -54,9 +54,9 @@ fn isolated(measure: fn() -> anyhow::Result<Vec<Figure>>) -> anyhow::Result<Vec<
 
 /// One system's rates, by the way in which it was used.
 #[derive(Default)]
-struct Ways(BTreeMap<String, Vec<f64>>);
+struct RatesByMode(BTreeMap<String, Vec<f64>>);
 
-impl Ways {
+impl RatesByMode {
     fn add(&mut self, way: &str, rate: f64) {
         self.0.entry(way.to_owned()).or_default().push(rate);
     }

@@ -13,7 +13,7 @@ use proto::v1::GetJobRequest;
 use tokio::time::sleep;
 
 use super::{
-    PATIENCE,
+    TIMEOUT,
     dispatch::{SESSIONS, SLOTS},
     million, milliseconds, shrunk,
 };
@@ -84,9 +84,9 @@ async fn round(grid: &Loaded, jobs: u64) -> anyhow::Result<Vec<f64>> {
     let restart = (million::restart(grid, follower).await?, process::peak_bytes(grid.pid(follower)?)?);
 
     let start = Instant::now();
-    let fleet = Fleet::start(grid, SESSIONS, SLOTS, PATIENCE).await?;
+    let fleet = Fleet::start(grid, SESSIONS, SLOTS, TIMEOUT).await?;
     while fleet.now().accepted < jobs {
-        ensure!(start.elapsed() < PATIENCE, "only {} of {jobs} tasks have ended", fleet.now().accepted);
+        ensure!(start.elapsed() < TIMEOUT, "only {} of {jobs} tasks have ended", fleet.now().accepted);
         sleep(Duration::from_millis(5)).await;
     }
     let dispatch = (start.elapsed().as_secs_f64(), process::peak_bytes(pid)?);

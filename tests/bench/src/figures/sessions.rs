@@ -18,7 +18,7 @@ pub const BARS: [Bar; 2] = [CPU, BACK];
 
 const SESSIONS: u64 = 10_000;
 /// Ten thousand handshakes with certificates on both sides take a while on a small machine.
-const PATIENCE: Duration = Duration::from_secs(180);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(180);
 const WINDOWS: usize = 3;
 /// Three renewal intervals.
 const WINDOW: Duration = Duration::from_secs(9);
@@ -26,7 +26,7 @@ const WINDOW: Duration = Duration::from_secs(9);
 /// Each worker has a certificate, a connection and a session of its own, and renews it every 3 s.
 pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let start = Instant::now();
-    let fleet = Fleet::start(grid, SESSIONS as usize, 1, PATIENCE).await?;
+    let fleet = Fleet::start(grid, SESSIONS as usize, 1, CONNECT_TIMEOUT).await?;
     eprintln!("  {SESSIONS} sessions opened in {:.1} s", start.elapsed().as_secs_f64());
     let (name, leader) = grid.leader()?;
     // Every worker renews once before the measurement begins.
@@ -43,7 +43,7 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     }
     let before = fleet.now();
     process::kill(leader)?;
-    let back = fleet.all_renewed(PATIENCE).await?.as_secs_f64();
+    let back = fleet.all_renewed(CONNECT_TIMEOUT).await?.as_secs_f64();
     let Snapshot { lost, connections, streams, .. } = fleet.now();
     eprintln!("  back by {} connections and {} streams", connections - before.connections, streams - before.streams);
     ensure!(lost == 0, "{lost} sessions were lost with the leader");

@@ -7,7 +7,7 @@ use proto::v1::{self, JobSpec};
 use tokio::task::JoinSet;
 
 use super::{
-    PATIENCE,
+    TIMEOUT,
     dispatch::{Queue, SESSIONS, SHALLOW, SLOTS},
     shrunk,
 };
@@ -30,7 +30,7 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let ((_, leader), client) = (grid.leader()?, grid.client()?);
     let mut submitter = clients::connect(grid, 1).await?.remove(0);
     let labels = [(proto::gang::LABEL.to_owned(), "on".to_owned())].into();
-    let fleet = Fleet::start_labelled(grid, SESSIONS, SLOTS, labels, PATIENCE).await?;
+    let fleet = Fleet::start_labelled(grid, SESSIONS, SLOTS, labels, TIMEOUT).await?;
     let mut queue = Queue::new(submitter.clone(), &fleet);
     let (mut without, mut with) = (Vec::new(), Vec::new());
     for _ in 0..shrunk(ROUNDS) {
@@ -51,7 +51,7 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
         queue.keep(&fleet, SHALLOW, Duration::from_secs(1)).await?;
     }
     fleet.drain(grid).await?;
-    check::ends(grid, submitter, fleet.quiet(PATIENCE).await?.accepted).await?;
+    check::ends(grid, submitter, fleet.quiet(TIMEOUT).await?.accepted).await?;
     Ok(vec![RATIO.against(&with, median(without))])
 }
 

@@ -49,7 +49,7 @@ impl Connection {
 }
 
 impl Service<http::Request<Body>> for Connection {
-    type Response = http::Response<Answer>;
+    type Response = http::Response<ResponseBody>;
     type Error = h2::Error;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, h2::Error>> + Send>>;
 
@@ -66,19 +66,19 @@ impl Service<http::Request<Body>> for Connection {
             std::future::poll_fn(|cx| requests.poll_ready(cx)).await?;
             let (response, mut stream) = requests.send_request(http::Request::from_parts(head, ()), false)?;
             stream.send_data(message, true)?;
-            Ok(response.await?.map(|stream| Answer { stream, ended: false }))
+            Ok(response.await?.map(|stream| ResponseBody { stream, ended: false }))
         })
     }
 }
 
 /// The body of a response.
-pub struct Answer {
+pub struct ResponseBody {
     stream: RecvStream,
     /// All data is there; the trailers come next.
     ended: bool,
 }
 
-impl http_body::Body for Answer {
+impl http_body::Body for ResponseBody {
     type Data = Bytes;
     type Error = h2::Error;
 

@@ -14,7 +14,7 @@ use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
 use super::{authority::Authority, connection::Connection, metrics, process::Meter};
 
 /// The timeout of one measurement, ample on any machine that could meet its bounds.
-const LIMIT: Duration = Duration::from_secs(240);
+const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Three coordinators of `millgrid dev`, and the way to call them without the command line.
 pub struct Loaded {
@@ -121,10 +121,10 @@ impl Loaded {
     }
 }
 
-/// Runs a measurement within `LIMIT`. An error is printed at once, because dropping the grid compares its replicas,
+/// Runs a measurement within `MEASUREMENT_TIMEOUT`. An error is printed at once, because dropping the grid compares its replicas,
 /// which may panic before the caller sees the error.
 pub fn carry<T>(measurement: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    carry_within(LIMIT, measurement)
+    carry_within(MEASUREMENT_TIMEOUT, measurement)
 }
 
 /// Like [`carry`], with another timeout.

@@ -27,7 +27,7 @@ use tonic::{
 };
 
 /// A stream that is silent this long is given up, as a real agent does.
-const UNANSWERED: Duration = Duration::from_secs(7);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(7);
 /// The first try to reconnect follows at once, as an agent's does. Then the pause doubles between these bounds.
 const RECONNECT: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 /// Items of one report, as an agent has it.
@@ -248,7 +248,7 @@ impl Worker {
                     }
                 }
                 _ = renewals.tick() => {
-                    if heard.elapsed() > UNANSWERED {
+                    if heard.elapsed() > SILENCE_TIMEOUT {
                         return End::Elsewhere;
                     }
                     if *attached {

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fs, time::Duration};
 use e2e::{CommandLine, Environment, Finished, Grid, Machine, Options, Running, Test, bare, eventually, text, until};
 use serde_json::Value;
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 /// A user of a grid beside the one who started it.
 pub struct User<'g> {
@@ -114,7 +114,7 @@ fn a_secret_is_its_tasks_alone_while_it_is_granted() {
     let held = ann.millgrid(&["submit", "--hold", "--secret", "KEY=file:key", "--", "true"]).ok().id();
     grid.millgrid(["secret", "revoke", "file:key", "ann"]).ok();
     ann.millgrid(&["job", "release", &held.to_string()]).ok();
-    assert_eq!(text(&grid.wait_for_end(held, SOON), "cause"), "stage_in");
+    assert_eq!(text(&grid.wait_for_end(held, SHORT_TIMEOUT), "cause"), "stage_in");
 }
 
 #[test]
@@ -150,25 +150,26 @@ fn machines_from_one_image_come_in_by_one_token_until_it_is_revoked() {
     let (id, secret) = (text(&token, "id").to_owned(), text(&token, "secret").to_owned());
     let start = || Machine::start_with_token(&grid.work(), &secret, "");
     let mut machines: Vec<Machine> = (0..5).map(|_| start()).collect();
-    let all = eventually("five workers", SOON, || Some(workers(&grid, "cpu")).filter(|workers| workers.len() == 5));
+    let all =
+        eventually("five workers", SHORT_TIMEOUT, || Some(workers(&grid, "cpu")).filter(|workers| workers.len() == 5));
     assert_eq!(grid.millgrid(["run", "--", "echo", "there"]).ok().stdout, "there\n");
     // The token is used up, but a machine that has joined before needs no further use.
     let mut sixth = start();
-    sixth.ends_within(SOON);
+    sixth.ends_within(SHORT_TIMEOUT);
     let why = sixth.log();
     assert!(why.contains("`token`") && why.contains("used up"), "{why}");
     machines[4].restart();
-    until("it is back", SOON, || workers(&grid, "cpu") == all);
+    until("it is back", SHORT_TIMEOUT, || workers(&grid, "cpu") == all);
     assert_eq!(grid.json(&["token", "ls"])[0]["uses_left"], 0);
 
     grid.millgrid(["token", "revoke", &id]).ok();
     // The workers' connections end at once; the sessions then expire like those of any worker that is gone.
-    until("they are put out", SOON, || machines.iter().all(|machine| machine.log().contains("revoked")));
+    until("they are put out", SHORT_TIMEOUT, || machines.iter().all(|machine| machine.log().contains("revoked")));
     // A token with uses left lets nobody in either, once it is revoked.
     let token = grid.millgrid(create).ok().json();
     grid.millgrid(["token", "revoke", text(&token, "id")]).ok();
     let mut late = Machine::start_with_token(&grid.work(), text(&token, "secret"), "");
-    late.ends_within(SOON);
+    late.ends_within(SHORT_TIMEOUT);
     assert!(late.log().contains("revoked"), "{}", late.log());
     assert!(grid.json(&["token", "ls"]).as_array().unwrap().is_empty());
 }
@@ -191,7 +192,7 @@ fn somebody_logs_in_by_a_token_and_is_put_out_within_a_second() {
     let mut waits = Running::start(follows.env("HOME", &home).args(["wait", "last", "--timeout", "60s"]));
     grid.millgrid(["cluster", "revoke", &name]).ok();
     until("it is refused", Duration::from_secs(3), || ci(&["ls", "--timeout", "2s"]).code == 4);
-    waits.ends_within(SOON);
+    waits.ends_within(SHORT_TIMEOUT);
     grid.millgrid(["cluster", "revoke", &name, "--lift"]).ok();
     until("it is let in again", Duration::from_secs(3), || ci(&["ls"]).code == 0);
     ci(&["logout"]).ok();
@@ -212,7 +213,7 @@ fn an_adopted_identity_outlasts_its_tokens_and_the_last_admin_is_asked() {
         run(home, &["login", "--token", text(&token, "secret")]).ok();
         text(&token, "id").to_owned()
     };
-    let is_out = |home: &str| until("it is refused", SOON, || run(home, &["ls", "--timeout", "2s"]).code == 4);
+    let is_out = |home: &str| until("it is refused", SHORT_TIMEOUT, || run(home, &["ls", "--timeout", "2s"]).code == 4);
     let old = log_in("old", &["--role", "submitter"]);
     let job = run("old", &["submit", "--hold", "--", "true"]).ok().id().to_string();
     log_in("new", &["--role", "submitter", "--name", &old]);

@@ -4,7 +4,7 @@ use std::fs;
 
 use e2e::{CommandLine, Grid, Test, whole};
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 /// The indices of a job that was submitted with these options and held.
 fn indices(grid: &Test, options: &[&str]) -> Vec<u64> {
@@ -16,7 +16,7 @@ fn indices(grid: &Test, options: &[&str]) -> Vec<u64> {
 
 /// The output of a job's tasks, in order of their indices.
 pub fn printed(grid: &Test, id: u64) -> Vec<String> {
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     let list = grid.tasks(id);
     let print = |index: u64| grid.millgrid(["logs", &format!("{id}.{index}"), "--stdout"]).ok().stdout;
     list.iter().map(|task| print(whole(task, "index"))).collect()
@@ -113,7 +113,7 @@ fn each_of_two_thousand_tasks_runs_once() {
     let grid = Grid::shared();
     let file = grid.file("two-thousand").display().to_string();
     let id = grid.submit_shell(&["--array", "0-1999"], &format!("echo {{index}} >> {file}"));
-    let job = grid.wait_for_end(id, 4 * SOON);
+    let job = grid.wait_for_end(id, 4 * SHORT_TIMEOUT);
     assert_eq!(job["tasks"]["succeeded"], 2000, "{job}");
     let mut ran: Vec<u32> = grid.lines("two-thousand").iter().map(|line| line.parse().unwrap()).collect();
     ran.sort_unstable();

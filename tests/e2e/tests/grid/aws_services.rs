@@ -7,9 +7,9 @@ use std::{
     thread,
 };
 
-use e2e::{COORDINATORS, Cluster, CommandLine, Grid, Hosting, Reply, until};
+use e2e::{COORDINATORS, Cluster, CommandLine, Grid, NetworkMode, Reply, until};
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 /// A relay to S3 that turns each 404 into a 403, as S3 does for a caller who may not list the whole bucket.
 fn hiding_missing_keys(s3: &str) -> String {
@@ -53,7 +53,7 @@ fn a_grid_forms_without_a_404_reports_through_the_sdks_and_does_not_wait_out_a_d
             Reply::new(200, "{}")
         }
     });
-    let (s3, mut grid) = (Grid::shared(), Cluster::prepare(Hosting::Loopback));
+    let (s3, mut grid) = (Grid::shared(), Cluster::prepare(NetworkMode::Loopback));
     let relay = hiding_missing_keys(&s3.variable("AWS_ENDPOINT_URL_S3"));
     for name in COORDINATORS.into_iter().chain(["worker-1"]) {
         for variable in ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_REGION"] {
@@ -76,12 +76,12 @@ fn a_grid_forms_without_a_404_reports_through_the_sdks_and_does_not_wait_out_a_d
         grid.set_all(key, value);
     }
     COORDINATORS.into_iter().chain(["worker-1"]).for_each(|name| grid.start_one(name));
-    until("they have formed a grid", SOON, || grid.millgrid(["worker", "show", "worker-1"]).code == 0);
+    until("they have formed a grid", SHORT_TIMEOUT, || grid.millgrid(["worker", "show", "worker-1"]).code == 0);
 
-    grid.succeeds(grid.submit_shell(&[], "echo hello"), SOON);
+    grid.succeeds(grid.submit_shell(&[], "echo hello"), SHORT_TIMEOUT);
     // The worker's `outage_timeout` is ten minutes.
     let denied = grid.submit(&["--in", "s3://dev/ref/genome", "--", "true"]);
-    grid.fails(denied, "stage_in", SOON);
+    grid.fails(denied, "stage_in", SHORT_TIMEOUT);
     let explained = grid.millgrid(["explain", &format!("{denied}.0")]).ok().stdout;
     assert!(explained.contains("AccessDenied"), "{explained}");
     for parts in [
@@ -89,7 +89,7 @@ fn a_grid_forms_without_a_404_reports_through_the_sdks_and_does_not_wait_out_a_d
         &["Logs_20140328.PutLogEvents", r#""logGroupName":"tasks""#, "hello"],
         &["POST /v1/traces", "x-api-key: sesame", "millgrid.owner"],
     ] {
-        until(parts[0], SOON, || {
+        until(parts[0], SHORT_TIMEOUT, || {
             requests.lock().unwrap().iter().any(|request| parts.iter().all(|part| request.contains(part)))
         });
     }

@@ -2,9 +2,9 @@
 
 use std::{fs, process::Stdio, time::Duration};
 
-use e2e::{COORDINATORS, Cluster, CommandLine, Grid, Hosting, Options, Running, Test, text, until, whole};
+use e2e::{COORDINATORS, Cluster, CommandLine, Grid, NetworkMode, Options, Running, Test, text, until, whole};
 
-use crate::{SOON, members::is_whole};
+use crate::{SHORT_TIMEOUT, members::is_whole};
 
 /// The coordinator on which a restore is rehearsed.
 const REHEARSAL: &str = "rehearsal";
@@ -13,14 +13,14 @@ const REHEARSAL: &str = "rehearsal";
 fn a_grid_that_lost_every_disk_begins_anew_with_what_was_accepted_before_a_backup() {
     let grid = Grid::start(Options::default());
     let said = grid.submit_shell(&["--out", "n=s3://dev/kept/"], "echo its words; echo 7 > n");
-    grid.wait_for_end(said, SOON);
+    grid.wait_for_end(said, SHORT_TIMEOUT);
     // Each task leaves a line when it starts, and ends once it is let go.
     let path = |file: &str| grid.file(file).display().to_string();
     let waits = |file: &str| format!("echo started >> {}; until [ -e {} ]; do sleep 0.1; done", path(file), path("go"));
     let runs = grid.submit_shell(&["--array", "0-1"], &waits("runs"));
     let once = grid.submit_shell(&["--at-most-once"], &waits("once"));
-    grid.wait_for_lines("runs", 2, SOON);
-    grid.wait_for_lines("once", 1, SOON);
+    grid.wait_for_lines("runs", 2, SHORT_TIMEOUT);
+    grid.wait_for_lines("once", 1, SHORT_TIMEOUT);
     let held = grid.submit(&["--hold", "--", "true"]);
     let held_once = grid.submit(&["--at-most-once", "--hold", "--", "true"]);
 
@@ -35,10 +35,10 @@ fn a_grid_that_lost_every_disk_begins_anew_with_what_was_accepted_before_a_backu
         assert!(restored.contains(words), "no `{words}`: {restored}");
     }
     COORDINATORS.iter().for_each(|name| drop(grid.dev("restart", &[name])));
-    until("the grid is whole again", SOON, || is_whole(&grid.members()));
+    until("the grid is whole again", SHORT_TIMEOUT, || is_whole(&grid.members()));
 
     fs::write(grid.file("go"), "").unwrap();
-    grid.succeeds(runs, SOON);
+    grid.succeeds(runs, SHORT_TIMEOUT);
     assert_eq!(grid.lines("runs").len(), 4, "each of its tasks ran again");
     for job in [once, held_once] {
         grid.millgrid(["retry", &job.to_string()]).exits(6).complains(&["at most once"]);
@@ -65,7 +65,7 @@ fn restore(grid: &Test, name: &str, from: &str) -> String {
 
 #[test]
 fn one_surviving_disk_is_enough_to_go_on_with_what_it_knows() {
-    let mut grid = Cluster::prepare(Hosting::Loopback);
+    let mut grid = Cluster::prepare(NetworkMode::Loopback);
     let first = grid.endpoint("c1");
     grid.start();
     let job = grid.submit(&["--hold", "--", "true"]);
@@ -82,8 +82,8 @@ fn one_surviving_disk_is_enough_to_go_on_with_what_it_knows() {
     let recovered = grid.coordinator("c1", &["recover"]).ok().stdout;
     assert!(recovered.contains("have not ended: 1") && recovered.contains("c2 and c3"), "{recovered}");
     COORDINATORS.iter().for_each(|name| grid.start_one(name));
-    until("its users accept it", SOON, || grid.millgrid(["cluster", "accept"]).code == 0);
-    until("the grid is whole again", SOON, || is_whole(&grid.members()));
+    until("its users accept it", SHORT_TIMEOUT, || grid.millgrid(["cluster", "accept"]).code == 0);
+    until("the grid is whole again", SHORT_TIMEOUT, || is_whole(&grid.members()));
     grid.check_replicas();
     assert_eq!(text(&grid.job(job), "state"), "queued");
     assert!(grid.data("c1").join("former").is_dir(), "what was there is kept");
@@ -94,7 +94,7 @@ fn coordinators_that_know_only_names_begin_a_grid_find_one_another_elsewhere_and
     let s3 = Grid::shared();
     let folder = format!("grid-{}", std::process::id());
     let prefix = format!("s3://dev/{folder}/");
-    let mut grid = Cluster::prepare(Hosting::Loopback);
+    let mut grid = Cluster::prepare(NetworkMode::Loopback);
     grid.set_all("BOOTSTRAP", "c1,c2,c3");
     for name in ["c1", "c2", "c3", REHEARSAL] {
         grid.set(name, "MILLGRID_COORDINATOR_GRID_PREFIX", &prefix);
@@ -105,12 +105,14 @@ fn coordinators_that_know_only_names_begin_a_grid_find_one_another_elsewhere_and
         }
     }
     COORDINATORS.iter().for_each(|name| grid.start_one(name));
-    until("they have begun a grid", SOON, || is_whole(&grid.members()));
+    until("they have begun a grid", SHORT_TIMEOUT, || is_whole(&grid.members()));
     grid.millgrid(["cluster", "history", "--keep-jobs", "0"]).ok();
     let ended = grid.submit(&["--hold", "--", "true"]);
     grid.millgrid(["cancel", &ended.to_string()]).ok();
     let job = grid.submit(&["--hold", "--", "true"]);
-    until("the ended one is in the history", SOON, || whole(&grid.json(&["cluster", "history"]), "moved_jobs") == 1);
+    until("the ended one is in the history", SHORT_TIMEOUT, || {
+        whole(&grid.json(&["cluster", "history"]), "moved_jobs") == 1
+    });
     grid.millgrid(["cluster", "backup", "now"]).ok();
 
     rehearse(&mut grid, &prefix, job);
@@ -119,7 +121,7 @@ fn coordinators_that_know_only_names_begin_a_grid_find_one_another_elsewhere_and
     COORDINATORS.iter().for_each(|name| grid.kill(name));
     COORDINATORS.iter().for_each(|name| grid.move_elsewhere(name));
     COORDINATORS.iter().for_each(|name| grid.start_one(name));
-    until("they have found one another", SOON, || is_whole(&grid.members()));
+    until("they have found one another", SHORT_TIMEOUT, || is_whole(&grid.members()));
     assert_eq!(text(&grid.job(job), "state"), "queued");
 
     // Two machines are lost, and somebody begins anew while the third still lives.
@@ -137,17 +139,17 @@ fn coordinators_that_know_only_names_begin_a_grid_find_one_another_elsewhere_and
     }
     let restored = grid.coordinator("c1", &restore).ok().stdout;
     assert!(restored.contains("lost segments of the history: 1 of 1"), "{restored}");
-    assert_eq!(grid.exit_code("c3", SOON), 74, "{}", grid.log("c3"));
+    assert_eq!(grid.exit_code("c3", SHORT_TIMEOUT), 74, "{}", grid.log("c3"));
     fs::remove_dir_all(grid.data("c3")).unwrap();
     grid.start_one("c1");
     let first = grid.endpoint("c1");
-    until("it leads", SOON, || grid.millgrid(["cluster", "accept", "--endpoint", &first]).code == 0);
+    until("it leads", SHORT_TIMEOUT, || grid.millgrid(["cluster", "accept", "--endpoint", &first]).code == 0);
     // The new grid is alive with one member, and a repeated restore must not end it.
     grid.coordinator("c2", &restore).exits(1).complains(&["still running", "another `grid_prefix`"]);
     grid.start_one("c2");
     grid.start_one("c3");
-    until("its users accept it", SOON, || grid.millgrid(["cluster", "accept"]).code == 0);
-    until("the new grid is whole", SOON, || is_whole(&grid.members()));
+    until("its users accept it", SHORT_TIMEOUT, || grid.millgrid(["cluster", "accept"]).code == 0);
+    until("the new grid is whole", SHORT_TIMEOUT, || is_whole(&grid.members()));
     assert_eq!(text(&grid.job(job), "state"), "queued");
     grid.millgrid(["cluster", "backup", "now"]).ok();
 }
@@ -167,19 +169,21 @@ fn rehearse(grid: &mut Cluster, prefix: &str, job: u64) {
 
 #[test]
 fn load_balancers_hear_first_that_a_coordinator_stops_and_then_another_leads() {
-    let mut grid = Cluster::prepare(Hosting::Loopback);
+    let mut grid = Cluster::prepare(NetworkMode::Loopback);
     grid.set_all("STOP_PAUSE", "3s");
     grid.start_one("c1");
-    until("it lives", SOON, || grid.health("c1", "/livez") == Some((200, "ok".to_owned())));
+    until("it lives", SHORT_TIMEOUT, || grid.health("c1", "/livez") == Some((200, "ok".to_owned())));
     assert_eq!(grid.health("c1", "/readyz"), Some((503, "not ready".to_owned())));
     assert_eq!(grid.health("c1", "/metrics").map(|(status, _)| status), Some(404), "nothing else is said");
     grid.start_one("c2");
     grid.start_one("c3");
-    until("it is bootstrapped", SOON, || grid.millgrid(["cluster", "bootstrap"]).code == 0);
+    until("it is bootstrapped", SHORT_TIMEOUT, || grid.millgrid(["cluster", "bootstrap"]).code == 0);
     let leader = grid.leader();
-    until("it is ready", SOON, || grid.health(&leader, "/readyz") == Some((200, "ok".to_owned())));
+    until("it is ready", SHORT_TIMEOUT, || grid.health(&leader, "/readyz") == Some((200, "ok".to_owned())));
     grid.terminate(&leader);
-    until("nobody is sent there", SOON, || grid.health(&leader, "/readyz").is_some_and(|(status, _)| status == 503));
+    until("nobody is sent there", SHORT_TIMEOUT, || {
+        grid.health(&leader, "/readyz").is_some_and(|(status, _)| status == 503)
+    });
     // The leader still serves its connections, and keeps leading.
     assert_eq!(grid.health(&leader, "/livez").map(|(status, _)| status), Some(200));
     assert_eq!(grid.leader(), leader);

@@ -7,16 +7,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use e2e::{COORDINATORS, Cluster, CommandLine, Hosting, Machine, Running, bare_millgrid, eventually, text, until};
+use e2e::{COORDINATORS, Cluster, CommandLine, Machine, NetworkMode, Running, bare_millgrid, eventually, text, until};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, date_time_ymd,
 };
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 /// A cluster whose coordinators issue certificates that live so long, their own too.
 pub fn issuing(life: &str) -> Cluster {
-    let mut grid = Cluster::prepare(Hosting::Loopback);
+    let mut grid = Cluster::prepare(NetworkMode::Loopback);
     let ca = grid.certificates();
     for name in COORDINATORS {
         grid.issue(&ca, "renewer", name);
@@ -31,7 +31,7 @@ pub fn issuing(life: &str) -> Cluster {
 /// A new grid makes tokens once it has raised its rules.
 pub fn token(grid: &Cluster, role: &str) -> String {
     let create = ["token", "create", "--role", role, "-o", "json"];
-    let made = eventually("a token", SOON, || Some(grid.millgrid(create)).filter(|made| made.code == 0));
+    let made = eventually("a token", SHORT_TIMEOUT, || Some(grid.millgrid(create)).filter(|made| made.code == 0));
     text(&made.json(), "secret").to_owned()
 }
 
@@ -69,7 +69,8 @@ fn certificates_of_twenty_seconds_are_renewed_under_load_and_no_session_is_lost(
     grid.start();
     let machine = Machine::start_with_token(&grid.file(""), &token(&grid, "worker"), "");
     let listed = || grid.json(&["worker", "ls"]);
-    let joined = eventually("it has joined", SOON, || listed().get(0).map(|worker| worker["join_time"].clone()));
+    let joined =
+        eventually("it has joined", SHORT_TIMEOUT, || listed().get(0).map(|worker| worker["join_time"].clone()));
     as_user(&grid, &["login", "--token", &token(&grid, "submitter")]).output().ok();
     // One command and its task last through all of it, with one endpoint, as behind a load balancer.
     let script = format!("echo first; until [ -e {} ]; do sleep 0.5; done; exit 42", grid.file("go").display());
@@ -118,7 +119,7 @@ fn a_leaked_issuer_is_revoked_with_all_that_it_signed() {
     as_user(&grid, &["ls"]).output().ok();
     COORDINATORS.iter().for_each(|name| grid.issue(&grid.certificates(), "issuer", name));
     grid.millgrid(["cluster", "revoke", "serial:1EAC"]).ok();
-    until("the user is out", SOON, || as_user(&grid, &["ls"]).output().code == 4);
+    until("the user is out", SHORT_TIMEOUT, || as_user(&grid, &["ls"]).output().code == 4);
     as_user(&grid, &login).output().ok();
     as_user(&grid, &["ls"]).output().ok();
 }
@@ -130,7 +131,7 @@ fn the_root_is_replaced_while_a_task_runs_and_a_command_waits() {
     let script = format!("until [ -e {} ]; do sleep 0.2; done", grid.file("go").display());
     let job = grid.submit_shell(&[], &script);
     let waits = grid.start_millgrid_on("client", ["wait", &job.to_string()]);
-    grid.wait_for_state(job, "running", SOON);
+    grid.wait_for_state(job, "running", SHORT_TIMEOUT);
 
     let (old, new) = (grid.certificates(), grid.file("new-ca"));
     grid.millgrid(["cluster", "init-ca", "--out", "new-ca"]).ok();
@@ -146,7 +147,7 @@ fn the_root_is_replaced_while_a_task_runs_and_a_command_waits() {
         for name in COORDINATORS {
             let list = ["ls", "--endpoint", &grid.endpoint(name), "--ca", ca, "--cert", &cert, "--key", &key];
             let code = if accepted { 0 } else { 4 };
-            until(&format!("{list:?} ends with {code}"), SOON, || grid.millgrid(list).code == code);
+            until(&format!("{list:?} ends with {code}"), SHORT_TIMEOUT, || grid.millgrid(list).code == code);
         }
     };
     all_accept("of-new", "../ca/ca.pem", false);

@@ -2,7 +2,7 @@
 
 use e2e::{CommandLine, Grid, Options, until};
 
-use crate::{SOON, access::User};
+use crate::{SHORT_TIMEOUT, access::User};
 
 #[test]
 fn a_removed_job_is_gone_from_state_and_history_and_only_by_who_may() {
@@ -12,7 +12,7 @@ fn a_removed_job_is_gone_from_state_and_history_and_only_by_who_may() {
     assert_eq!(["a", "b", "c"].map(|id| submit(id).ok().id()), [1, 2, 3]);
     grid.shell("millgrid cluster history --keep-jobs 0").ok();
     let moved = || grid.shell("millgrid cluster history -o json").ok().json()["moved_jobs"].clone();
-    until("all but the newest are in the history", SOON, || moved() == 2);
+    until("all but the newest are in the history", SHORT_TIMEOUT, || moved() == 2);
     let viewer = User::new(&grid, "eve", "viewer");
     for (job, request) in [("1", "a"), ("3", "c")] {
         bob.millgrid(&["job", "rm", job]).exits(4);
@@ -52,11 +52,11 @@ fn a_retry_names_what_was_skipped_and_the_command_that_runs_it() {
     let first = grid.submit_shell(&["--array", "0-2"], &script);
     let each = grid.submit_shell(&["--array", "0-2", "--after-element", &first.to_string()], "true");
     let last = grid.submit_shell(&["--after", &each.to_string()], "true");
-    grid.wait_for_state(last, "skipped", SOON);
+    grid.wait_for_state(last, "skipped", SHORT_TIMEOUT);
     let advice = format!("millgrid retry {each} {last} --skipped");
     grid.shell(&format!("touch skipped-mended; millgrid retry {first} --failed")).ok().complains(&[&advice]);
     grid.shell(&advice).ok();
-    grid.wait_for_state(last, "succeeded", SOON);
+    grid.wait_for_state(last, "succeeded", SHORT_TIMEOUT);
     assert_eq!(grid.tasks(each)[0]["attempt"], 1, "what had succeeded didn't run again");
     grid.shell(&advice).exits(6);
 }

@@ -4,7 +4,7 @@ use std::fs;
 
 use e2e::{CommandLine, Grid, Options, Test, text, until};
 
-use crate::{EXPIRY, SOON};
+use crate::{EXPIRY, SHORT_TIMEOUT};
 
 /// Whether an object below a folder of the grid's own has this word in it.
 fn is_stored(grid: &Test, folder: &str, word: &str) -> bool {
@@ -30,7 +30,7 @@ fn requeues_cost_no_retries_and_success_deletes_the_checkpoint() {
     for outputs in [&[][..], &["--out", "out=s3://dev/requeued/"]] {
         let id = grid.submit_shell(&[&options, outputs].concat(), script);
         assert_eq!(succeeds(&grid, id), "round-1\nround-2\nround-3\n");
-        until("the checkpoint is deleted", SOON, || !is_stored(&grid, "checkpoints", "round-1"));
+        until("the checkpoint is deleted", SHORT_TIMEOUT, || !is_stored(&grid, "checkpoints", "round-1"));
     }
 }
 
@@ -41,10 +41,10 @@ fn a_spot_notice_saves_at_once_and_again_after_sigterm() {
         trap 'echo stopped >> ckpt/steps; exit' TERM
         echo begun | tee ckpt/steps; sleep 600 & wait";
     let id = grid.submit_shell(&["--checkpoint", "ckpt:1h"], script);
-    until("it has begun", SOON, || grid.logs(id) == "begun\n");
+    until("it has begun", SHORT_TIMEOUT, || grid.logs(id) == "begun\n");
     let task = grid.task(id);
     grid.dev("spot", &[text(&task, "worker"), "--notice", "1h"]).ok();
-    until("the notice has saved it", SOON, || is_stored(&grid, "checkpoints", "begun"));
+    until("the notice has saved it", SHORT_TIMEOUT, || is_stored(&grid, "checkpoints", "begun"));
     grid.dev("spot", &[text(&task, "worker"), "--notice", "30s"]).ok();
     assert_eq!(succeeds(&grid, id), "begun\nstopped\n");
     assert_ne!(grid.task(id)["worker"], task["worker"]);
@@ -62,12 +62,12 @@ fn a_lost_worker_takes_neither_checkpoint_nor_log_along() {
         gate.display()
     );
     let id = grid.submit_shell(&["--checkpoint", "ckpt:1s"], &script);
-    grid.wait_for_state(id, "running", SOON);
+    grid.wait_for_state(id, "running", SHORT_TIMEOUT);
     // An agent that takes over goes on with both.
     grid.dev("kill", &["worker-1", "--agent-only"]).ok();
     grid.dev("restart", &["worker-1"]).ok();
     fs::write(gate, "").unwrap();
-    until("both are stored", SOON, || {
+    until("both are stored", SHORT_TIMEOUT, || {
         is_stored(&grid, "checkpoints", "second-step") && is_stored(&grid, "logs/running", "last words")
     });
     grid.dev("kill", &["worker-1"]).ok();
@@ -84,12 +84,12 @@ fn a_restarted_agent_deletes_the_copies_of_logs_that_the_former_made() {
     let grid = Grid::start(Options { workers: 1, cpus: 1, ..Options::default() });
     let gate = grid.file("gate");
     let id = grid.submit_shell(&[], &format!("echo words; until [ -e {} ]; do sleep 0.05; done", gate.display()));
-    until("the log is copied", SOON, || is_stored(&grid, "logs/running", "words"));
+    until("the log is copied", SHORT_TIMEOUT, || is_stored(&grid, "logs/running", "words"));
     grid.dev("kill", &["worker-1", "--agent-only"]).ok();
     fs::write(gate, "").unwrap();
     grid.dev("restart", &["worker-1"]).ok();
     assert_eq!(succeeds(&grid, id), "words\n");
-    until("the copy is deleted", SOON, || !is_stored(&grid, "logs/running", "words"));
+    until("the copy is deleted", SHORT_TIMEOUT, || !is_stored(&grid, "logs/running", "words"));
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn a_checkpoint_is_read_with_the_rights_of_its_task_and_restored_as_its_own() {
     let script = "set -e; mkdir -p ckpt/a; echo {attempt} >> ckpt/a/steps; cat ckpt/a/steps
         [ {attempt} = 1 ] || chmod 0 ckpt/a/steps; exit 85";
     let id = grid.submit_shell(&["--checkpoint", "ckpt", "--requeue-exit", "85", "--backoff", "10ms..10ms"], script);
-    assert_eq!(text(&grid.wait_for_end(id, SOON), "cause"), "stage_out");
+    assert_eq!(text(&grid.wait_for_end(id, SHORT_TIMEOUT), "cause"), "stage_out");
     assert_eq!(grid.logs(id), "1\n2\n");
     assert!(grid.millgrid(["show", &id.to_string()]).ok().stdout.contains("may not read"));
 }
@@ -116,7 +116,7 @@ fn spot_notices_again_and_again_lose_no_step_that_was_written() {
     );
     let id = grid.submit_shell(&["--checkpoint", "ckpt:1s", "--backoff", "10ms..10ms"], &script);
     for attempt in 1..=NOTICES {
-        grid.wait_for_lines(&format!("steps-{attempt}"), 5, SOON);
+        grid.wait_for_lines(&format!("steps-{attempt}"), 5, SHORT_TIMEOUT);
         grid.dev("spot", &[text(&grid.task(id), "worker"), "--notice", "30s"]).ok();
     }
     let kept: usize = succeeds(&grid, id).trim().parse().unwrap();
@@ -130,12 +130,12 @@ fn a_checkpoint_stays_as_long_as_its_task_can_be_retried() {
     let grid = Grid::start(Options { workers: 1, cpus: 1, ..Options::default() });
     let [_, removed, newest] = ["moves", "removed", "newest"].map(|word| {
         let id = grid.submit_shell(&["--checkpoint", "ckpt"], &format!("cat ckpt/x || ! echo {word} > ckpt/x"));
-        grid.wait_for_state(id, "failed", SOON);
+        grid.wait_for_state(id, "failed", SHORT_TIMEOUT);
         assert!(is_stored(&grid, "checkpoints", word));
         id
     });
     grid.millgrid(["job", "rm", &removed.to_string()]).ok();
-    until("that of the removed job goes", SOON, || !is_stored(&grid, "checkpoints", "removed"));
+    until("that of the removed job goes", SHORT_TIMEOUT, || !is_stored(&grid, "checkpoints", "removed"));
     assert!(is_stored(&grid, "checkpoints", "moves"));
     grid.millgrid(["cluster", "history", "--keep-jobs", "0"]).ok();
     until("that of the job in the history goes", EXPIRY, || !is_stored(&grid, "checkpoints", "moves"));

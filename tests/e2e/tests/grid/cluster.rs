@@ -6,7 +6,7 @@ use e2e::{COORDINATORS, CommandLine, Grid, Options, check_fields, text, whole};
 fn the_status_has_all_its_fields_for_each_of_three_members() {
     let grid = Grid::shared();
     // Right after the start the members have yet to find each other.
-    let status = e2e::eventually("all are reachable", crate::SOON, || {
+    let status = e2e::eventually("all are reachable", crate::SHORT_TIMEOUT, || {
         let status = grid.json(&["cluster", "status"]);
         let members = status["members"].as_array().unwrap();
         members.iter().all(|member| member["reachable"] == true).then_some(status)
@@ -33,7 +33,7 @@ fn a_dead_member_is_shown_as_such() {
     let leader = grid.leader();
     let dead = COORDINATORS.into_iter().find(|name| *name != leader).unwrap();
     grid.dev("kill", &[dead]).ok();
-    let member = e2e::eventually("it is unreachable", crate::SOON, || {
+    let member = e2e::eventually("it is unreachable", crate::SHORT_TIMEOUT, || {
         let status = grid.json(&["cluster", "status"]);
         let members = status["members"].as_array().unwrap().clone();
         let member = members.into_iter().find(|member| member["name"] == dead).unwrap();

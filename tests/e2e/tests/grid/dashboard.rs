@@ -13,7 +13,7 @@ use hyper_tungstenite::tungstenite::{self, Message, WebSocket, client::IntoClien
 use proto::{methods::Unary, v1, wire::Wire};
 use serde_json::{Value, json};
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 const CALL: u8 = 1;
 const CREDIT: u8 = 3;
@@ -45,7 +45,7 @@ impl Ui {
 
     fn connect(&self) -> TcpStream {
         let stream = TcpStream::connect(&self.address).unwrap();
-        stream.set_read_timeout(Some(2 * SOON)).unwrap();
+        stream.set_read_timeout(Some(2 * SHORT_TIMEOUT)).unwrap();
         stream
     }
 
@@ -182,7 +182,7 @@ fn a_log_waits_for_credit_and_survives_a_failover_with_the_time_series() {
         known.map(|(_, time_s)| time_s).collect::<BTreeSet<i64>>()
     };
     let has_samples = |name: &str| grid.state().join(name).join("series").exists();
-    until("every member has samples, and one is past", SOON, || {
+    until("every member has samples, and one is past", SHORT_TIMEOUT, || {
         e2e::COORDINATORS.into_iter().all(has_samples) && sampled().len() > 1
     });
     let first = sampled().pop_first();

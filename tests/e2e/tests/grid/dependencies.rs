@@ -2,7 +2,7 @@
 
 use e2e::{CommandLine, Grid, text, until, whole};
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 #[test]
 fn a_job_starts_after_the_success_of_all_it_waits_for() {
@@ -12,7 +12,7 @@ fn a_job_starts_after_the_success_of_all_it_waits_for() {
     let second = grid.submit_shell(&[], &format!("sleep 0.3; echo first >> {file}")).to_string();
     let both = format!("{first},{second}");
     let last = grid.submit_shell(&["--after", &both], &format!("echo last >> {file}"));
-    grid.succeeds(last, SOON);
+    grid.succeeds(last, SHORT_TIMEOUT);
     let lines = grid.lines("after");
     assert_eq!((lines.len(), lines[11].as_str()), (12, "last"));
 }
@@ -27,7 +27,7 @@ fn a_waiting_job_says_what_it_waits_for() {
     let reasons = grid.reasons(second);
     assert!(reasons.iter().any(|reason| reason == "dependency"), "{reasons:?}");
     grid.millgrid(["job", "release", &first]).ok();
-    grid.succeeds(second, SOON);
+    grid.succeeds(second, SHORT_TIMEOUT);
 }
 
 #[test]
@@ -38,11 +38,11 @@ fn what_can_no_longer_run_is_skipped_and_so_is_what_waits_for_it() {
     let cascade = grid.submit(&["--after", &skipped.to_string(), "--", "true"]);
     let anyway = grid.submit(&["--after-any", &cascade.to_string(), "--", "true"]);
     for id in [skipped, cascade] {
-        let job = grid.wait_for_end(id, SOON);
+        let job = grid.wait_for_end(id, SHORT_TIMEOUT);
         assert_eq!((text(&job, "state"), text(&job, "cause")), ("skipped", "dependency"), "{job}");
     }
     assert_eq!(whole(&grid.job(skipped)["tasks"], "skipped"), 5);
-    grid.succeeds(anyway, SOON);
+    grid.succeeds(anyway, SHORT_TIMEOUT);
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn after_any_and_after_failed_choose_their_ends() {
     let works = grid.submit(&["--", "true"]).to_string();
     let state = |option: &str, of: &str| {
         let id = grid.submit(&[option, of, "--", "true"]);
-        text(&grid.wait_for_end(id, SOON), "state").to_owned()
+        text(&grid.wait_for_end(id, SHORT_TIMEOUT), "state").to_owned()
     };
     assert_eq!(state("--after-any", &fails), "succeeded");
     assert_eq!(state("--after-any", &works), "succeeded");
@@ -69,7 +69,7 @@ fn a_cancelled_job_skips_what_waits_for_its_success() {
     let first = grid.submit(&["--hold", "--", "true"]).to_string();
     let second = grid.submit(&["--after", &first, "--", "true"]);
     grid.millgrid(["cancel", &first]).ok();
-    assert_eq!(text(&grid.wait_for_end(second, SOON), "state"), "skipped");
+    assert_eq!(text(&grid.wait_for_end(second, SHORT_TIMEOUT), "state"), "skipped");
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn after_exit_chooses_exit_codes() {
     let works = grid.submit(&["--", "true"]);
     let state = |after: String| {
         let id = grid.submit(&["--after-exit", &after, "--", "true"]);
-        text(&grid.wait_for_end(id, SOON), "state").to_owned()
+        text(&grid.wait_for_end(id, SHORT_TIMEOUT), "state").to_owned()
     };
     assert_eq!(state(format!("{fails}=3,4")), "succeeded");
     assert_eq!(state(format!("{fails}=4")), "skipped");
@@ -107,14 +107,14 @@ fn elements_wait_for_their_twins_alone_and_a_failure_skips_only_its_own() {
     let second = grid.submit(&[&options[..], &["--after-element", &first.to_string(), "--", "true"]].concat());
     let third = grid.submit(&[&options[..], &["--after-element", &second.to_string(), "--", "true"]].concat());
     // All tasks run, except those whose twins have not ended.
-    until("the chain has run as far as it can", SOON, || whole(&grid.job(third)["tasks"], "succeeded") == 8);
+    until("the chain has run as far as it can", SHORT_TIMEOUT, || whole(&grid.job(third)["tasks"], "succeeded") == 8);
     let waiting = grid.job(third);
     assert_eq!((whole(&waiting["tasks"], "skipped"), whole(&waiting["tasks"], "waiting")), (1, 1), "{waiting}");
     let explanation = grid.json(&["explain", &format!("{third}.9")]);
     assert_eq!(explanation["reasons"][0]["reason"], "dependency", "{explanation}");
     std::fs::write(grid.file("twins"), "").unwrap();
     for id in [second, third] {
-        let job = grid.wait_for_end(id, SOON);
+        let job = grid.wait_for_end(id, SHORT_TIMEOUT);
         assert_eq!((whole(&job["tasks"], "succeeded"), whole(&job["tasks"], "skipped")), (9, 1), "{job}");
         assert_eq!(text(&grid.tasks(id)[4], "state"), "skipped");
     }
@@ -131,6 +131,6 @@ fn cancel_cascades_when_asked_to() {
     grid.millgrid(["cancel", &format!("{first}.0"), "--cascade"]).exits(2).complains(&["--cascade"]);
     grid.millgrid(["cancel", &first, "--cascade"]).ok();
     for id in [first.parse().unwrap(), second.parse().unwrap(), third] {
-        assert_eq!(text(&grid.wait_for_end(id, SOON), "state"), "cancelled");
+        assert_eq!(text(&grid.wait_for_end(id, SHORT_TIMEOUT), "state"), "cancelled");
     }
 }

@@ -5,7 +5,7 @@ use std::{fs, time::Duration};
 use e2e::{CommandLine, Grid, Options, Running, check_fields, processes_of, text, until};
 use rustix::process::Signal;
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 /// The promise is 1.5 s on a quiet machine; builds run on busy ones.
 const START: Duration = Duration::from_secs(5);
@@ -52,7 +52,7 @@ fn the_status_names_every_process_and_its_listeners() {
         }
     }
     grid.dev("kill", &["c2"]).ok();
-    until("its pid is null", SOON, || grid.process("c2")["pid"].is_null());
+    until("its pid is null", SHORT_TIMEOUT, || grid.process("c2")["pid"].is_null());
     grid.dev("kill", &["nobody"]).exits(3);
     grid.dev("restart", &["c2"]).ok();
     assert!(grid.process("c2")["pid"].is_u64());

@@ -10,10 +10,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use e2e::{COORDINATORS, Cluster, CommandLine, Finished, Grid, Hosting, Running, Test, text, until};
+use e2e::{COORDINATORS, Cluster, CommandLine, Finished, Grid, NetworkMode, Running, Test, text, until};
 use rustix::process::Signal;
 
-use crate::{SOON, members::is_whole};
+use crate::{SHORT_TIMEOUT, members::is_whole};
 
 const AWS: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_REGION"];
 /// The machine on which a backup is restored while the old grid still exists.
@@ -34,7 +34,9 @@ fn recover_refuses_a_disk_that_is_behind_a_backup_and_each_hint_names_the_next_s
     ["c1", "c2"].iter().for_each(|name| lose(&mut grid, name));
     COORDINATORS.iter().for_each(|name| grid.start_one(name));
     for name in COORDINATORS {
-        until("the hint names recover", SOON, || submit_at(&grid, name).stderr.contains("coordinator recover"));
+        until("the hint names recover", SHORT_TIMEOUT, || {
+            submit_at(&grid, name).stderr.contains("coordinator recover")
+        });
     }
     let advice = doctor(&grid, &s3).exits(1).stdout;
     assert!(advice.contains("coordinator recover") && !advice.contains("bootstrap"), "{advice}");
@@ -53,7 +55,7 @@ fn recover_refuses_a_disk_that_is_behind_a_backup_and_each_hint_names_the_next_s
     let advice = doctor(&grid, &s3).exits(1).stdout;
     assert!(advice.contains("restore --from latest"), "{advice}");
     grid.start_one("c3");
-    until("the hint names restore", SOON, || submit_at(&grid, "c3").stderr.contains("restore --from latest"));
+    until("the hint names restore", SHORT_TIMEOUT, || submit_at(&grid, "c3").stderr.contains("restore --from latest"));
     grid.kill("c3");
     let restored = grid.coordinator("c3", &["restore", "--from", "latest"]).ok().stdout;
     assert!(restored.contains(&format!("warning: {newer}")), "{restored}");
@@ -61,12 +63,12 @@ fn recover_refuses_a_disk_that_is_behind_a_backup_and_each_hint_names_the_next_s
 
 #[test]
 fn recover_awaits_each_coordinator_once_after_a_replacement() {
-    let mut grid = Cluster::prepare(Hosting::Loopback);
+    let mut grid = Cluster::prepare(NetworkMode::Loopback);
     grid.start();
     grid.transfer_leader("c1");
     lose(&mut grid, "c2");
     grid.start_one("c2");
-    until("the grid is whole again", SOON, || is_whole(&grid.members()));
+    until("the grid is whole again", SHORT_TIMEOUT, || is_whole(&grid.members()));
     grid.check_replicas();
     ["c2", "c3", "c1"].iter().for_each(|name| grid.kill(name));
     let recovered = grid.coordinator("c1", &["recover"]).ok().stdout;
@@ -85,7 +87,7 @@ fn an_s3_outage_stops_no_running_grid_but_a_thawed_one_accepts_no_jobs() {
     proxy.hang(true);
     let began = Instant::now();
     grid.millgrid(["cluster", "backup", "now", "--timeout", "6s"]).exits(5).complains(&["no answer from S3"]);
-    until("the outage has outlasted the lease", SOON, || {
+    until("the outage has outlasted the lease", SHORT_TIMEOUT, || {
         grid.submit(&["--hold", "--", "true"]);
         began.elapsed() > OUTAGE
     });
@@ -97,7 +99,7 @@ fn an_s3_outage_stops_no_running_grid_but_a_thawed_one_accepts_no_jobs() {
     others.iter().for_each(|name| grid.signal(name, Signal::STOP));
     grid.coordinator(ELSEWHERE, &["restore", "--from", "latest"]).ok();
     others.iter().for_each(|name| grid.signal(name, Signal::CONT));
-    until("the hint names the override", SOON, || {
+    until("the hint names the override", SHORT_TIMEOUT, || {
         submit_at(&grid, others[0]).exits(5).stderr.contains("cluster confirm-active")
     });
     grid.millgrid(["ls"]).ok();
@@ -106,7 +108,7 @@ fn an_s3_outage_stops_no_running_grid_but_a_thawed_one_accepts_no_jobs() {
 
     proxy.hang(false);
     for name in others {
-        assert_eq!(grid.exit_code(name, SOON), 74, "{}", grid.log(name));
+        assert_eq!(grid.exit_code(name, SHORT_TIMEOUT), 74, "{}", grid.log(name));
     }
 }
 
@@ -123,7 +125,7 @@ fn doctor_fails_when_the_bucket_is_gone() {
 
 /// A cluster whose objects are under `prefix` on the S3 of another grid.
 fn prepare(s3: &Test, prefix: &str) -> Cluster {
-    let mut grid = Cluster::prepare(Hosting::Loopback);
+    let mut grid = Cluster::prepare(NetworkMode::Loopback);
     grid.prepare_another(ELSEWHERE);
     for name in COORDINATORS.into_iter().chain([ELSEWHERE]) {
         grid.set(name, "MILLGRID_COORDINATOR_GRID_PREFIX", prefix);

@@ -2,12 +2,12 @@
 
 use std::{fs, path::Path, process::Command, time::Duration};
 
-use e2e::{COORDINATORS, Cluster, CommandLine, Finished, Hosting, until};
+use e2e::{COORDINATORS, Cluster, CommandLine, Finished, NetworkMode, until};
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 /// The timeout for a process that should exit at once.
-const AT_ONCE: Duration = Duration::from_secs(5);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Replaces the C library's syncs by ones that fail while a file exists.
 const FAILING_SYNC: &str = r#"
@@ -53,7 +53,7 @@ fn check_jobs(grid: &Cluster, acknowledged: &[u64]) {
 /// Waits until the last two of three members have the same digest, which includes that they can be reached.
 #[track_caller]
 fn check_others(grid: &Cluster, without: &str) {
-    until("the other two agree", SOON, || {
+    until("the other two agree", SHORT_TIMEOUT, || {
         let status = grid.millgrid(["cluster", "status", "-o", "json", "--timeout", "5s"]).ok().json();
         let members = status["members"].as_array().unwrap();
         let digests: Vec<_> = members.iter().filter(|member| member["name"] != *without).collect();
@@ -66,7 +66,7 @@ fn check_others(grid: &Cluster, without: &str) {
 
 #[test]
 fn a_failed_sync_ends_the_leader_with_70_and_its_disk_is_never_used_again() {
-    let mut grid = Cluster::prepare(Hosting::Loopback);
+    let mut grid = Cluster::prepare(NetworkMode::Loopback);
     let library = grid.file("failing-sync.so");
     compile(FAILING_SYNC, &library);
     let switch = |name: &str| format!("{}-sync-fails", library.display()) + name;
@@ -79,7 +79,7 @@ fn a_failed_sync_ends_the_leader_with_70_and_its_disk_is_never_used_again() {
     let leader = grid.leader();
     fs::write(switch(&leader), "").unwrap();
     acknowledged.extend(submit(&grid, 3));
-    assert_eq!(grid.exit_code(&leader, AT_ONCE), 70);
+    assert_eq!(grid.exit_code(&leader, EXIT_TIMEOUT), 70);
     let log = grid.log(&leader);
     assert!(log.contains("can't sync") && log.contains("Input/output error"), "{log}");
     check_others(&grid, &leader);
@@ -90,7 +90,7 @@ fn a_failed_sync_ends_the_leader_with_70_and_its_disk_is_never_used_again() {
     for _ in 0..2 {
         let before = grid.log(&leader).len();
         grid.start_one(&leader);
-        assert_eq!(grid.exit_code(&leader, AT_ONCE), 70);
+        assert_eq!(grid.exit_code(&leader, EXIT_TIMEOUT), 70);
         let log = grid.log(&leader).split_off(before);
         for part in ["must not be used again", "fsync", "empty directory", &grid.data(&leader).display().to_string()] {
             assert!(log.contains(part), "no `{part}` in\n{log}");
@@ -103,7 +103,7 @@ fn a_failed_sync_ends_the_leader_with_70_and_its_disk_is_never_used_again() {
 
 #[test]
 fn a_byte_that_changed_in_the_log_ends_its_replica_with_71() {
-    let mut grid = Cluster::prepare(Hosting::Loopback);
+    let mut grid = Cluster::prepare(NetworkMode::Loopback);
     grid.start();
     let mut acknowledged = submit(&grid, 20);
     grid.check_replicas();
@@ -120,7 +120,7 @@ fn a_byte_that_changed_in_the_log_ends_its_replica_with_71() {
     for _ in 0..2 {
         let before = grid.log(follower).len();
         grid.start_one(follower);
-        assert_eq!(grid.exit_code(follower, AT_ONCE), 71);
+        assert_eq!(grid.exit_code(follower, EXIT_TIMEOUT), 71);
         let log = grid.log(follower).split_off(before);
         let place = format!("{} is corrupt at byte {record}", segment.display());
         assert!(log.contains(&place) && log.contains("replace this member"), "no `{place}` in\n{log}");
@@ -139,14 +139,14 @@ fn a_byte_that_changed_in_the_log_ends_its_replica_with_71() {
 
 #[test]
 fn a_full_disk_refuses_new_jobs_and_records_what_ends() {
-    let mut grid = Cluster::prepare(Hosting::Loopback);
+    let mut grid = Cluster::prepare(NetworkMode::Loopback);
     if !grid.limit_disk("c1", 64) {
         return;
     }
     grid.start_with_worker();
     lead(&grid, "c1");
     let reserve = grid.data("c1").join("reserve");
-    until("it has a reserve", SOON, || reserve.exists());
+    until("it has a reserve", SHORT_TIMEOUT, || reserve.exists());
     // The next process takes the reserve over.
     grid.kill("c1");
     grid.start_one("c1");
@@ -160,12 +160,12 @@ fn a_full_disk_refuses_new_jobs_and_records_what_ends() {
 
     let filler = grid.data("c1").join("filler");
     fill(&filler, 64 << 10);
-    until("new jobs are refused", SOON, || submitted(&grid).code != 0);
+    until("new jobs are refused", SHORT_TIMEOUT, || submitted(&grid).code != 0);
     let data = grid.data("c1").display().to_string();
     submitted(&grid).exits(5).complains(&["almost full", &data, "`c1`", "transfer-leader"]);
     // Accepted work goes on: thousands of grants and ends need more than was free.
     fs::write(&gate, "").unwrap();
-    let job = grid.wait_for_state(array, "succeeded", 4 * SOON);
+    let job = grid.wait_for_state(array, "succeeded", 4 * SHORT_TIMEOUT);
     assert!(!reserve.exists(), "they did not need the reserve: {job}");
     grid.millgrid(["cancel", &held]).ok();
     submitted(&grid).exits(5);
@@ -174,7 +174,7 @@ fn a_full_disk_refuses_new_jobs_and_records_what_ends() {
     // A member with room accepts jobs at once.
     lead(&grid, "c2");
     let second = grid.submit(&["--", "true"]);
-    grid.wait_for_state(second, "succeeded", SOON);
+    grid.wait_for_state(second, "succeeded", SHORT_TIMEOUT);
 
     // Starting again needs no more room than there is.
     grid.kill("c1");
@@ -183,8 +183,8 @@ fn a_full_disk_refuses_new_jobs_and_records_what_ends() {
     lead(&grid, "c1");
     submitted(&grid).exits(5);
     fs::remove_file(&filler).unwrap();
-    until("new jobs are taken again", SOON, || submitted(&grid).code == 0);
-    until("it has a reserve again", SOON, || reserve.exists());
+    until("new jobs are taken again", SHORT_TIMEOUT, || submitted(&grid).code == 0);
+    until("it has a reserve again", SHORT_TIMEOUT, || reserve.exists());
     assert_eq!(grid.submit(&["--request-id", "before", "--hold", "--", "true"]), first);
     grid.kill("c1");
     grid.start_one("c1");
@@ -229,7 +229,7 @@ fn record_at(segment: &[u8], byte: usize) -> (usize, usize) {
 
 #[test]
 fn a_member_that_lost_its_disk_is_no_second_grid() {
-    let mut grid = Cluster::prepare(Hosting::Loopback);
+    let mut grid = Cluster::prepare(NetworkMode::Loopback);
     // The delay keeps a new disk from replacing the lost one during the test.
     grid.set_all("REPLACE_AFTER", "10m");
     grid.start();
@@ -248,7 +248,7 @@ fn a_member_that_lost_its_disk_is_no_second_grid() {
 
 #[test]
 fn a_client_keeps_to_the_grid_that_it_knows() {
-    let mut grid = Cluster::prepare(Hosting::Loopback);
+    let mut grid = Cluster::prepare(NetworkMode::Loopback);
     grid.start();
     submit(&grid, 1);
     let known = grid.file("../home/.local/state/millgrid/clusters");

@@ -3,7 +3,7 @@
 use e2e::{CommandLine, EventBridge, Grid, Options, eventually, text, until, whole};
 use serde_json::{Value, json};
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 fn send_to(grid: &Grid, service: &EventBridge) {
     let (bus, url) = (EventBridge::BUS, service.url());
@@ -18,7 +18,7 @@ fn events_of(service: &EventBridge, job: u64) -> Vec<Value> {
 #[track_caller]
 fn event(service: &EventBridge, job: u64, index: Option<u64>) -> Value {
     let find = || events_of(service, job).into_iter().find(|event| event["index"].as_u64() == index);
-    eventually(&format!("the end of {job}, task {index:?}, is sent"), SOON, find)
+    eventually(&format!("the end of {job}, task {index:?}, is sent"), SHORT_TIMEOUT, find)
 }
 
 #[test]
@@ -30,7 +30,7 @@ fn every_end_is_sent_after_an_outage_a_lost_leader_and_a_move_to_the_history() {
     assert_eq!(text(&event(&service, early, None), "state"), "succeeded");
     assert_eq!(whole(&event(&service, early, Some(0)), "attempt"), 1);
     let span = |name: &str| {
-        eventually(name, SOON, || service.received().spans.iter().find(|span| span["name"] == name).cloned())
+        eventually(name, SHORT_TIMEOUT, || service.received().spans.iter().find(|span| span["name"] == name).cloned())
     };
     for (parent, child) in [("job", "waiting"), ("job", "task"), ("task", "attempt")] {
         let (parent, child) = (span(parent), span(child));
@@ -41,10 +41,10 @@ fn every_end_is_sent_after_an_outage_a_lost_leader_and_a_move_to_the_history() {
     let options = ["--array", "100-124", "--label", "events=tasks", "--env", "PASSWORD=hunter2"];
     let array = grid.submit_shell(&options, "echo hunter2; test {index} != 107");
     let skipped = grid.submit(&["--after", &array.to_string(), "--array", "0-3", "--", "true"]);
-    grid.wait_for_end(skipped, SOON);
+    grid.wait_for_end(skipped, SHORT_TIMEOUT);
     let last = grid.submit(&["--wait", "--", "true"]);
     grid.millgrid(["cluster", "history", "--keep-jobs", "0"]).ok();
-    until("all but the newest job have moved, and events were refused", SOON, || {
+    until("all but the newest job have moved, and events were refused", SHORT_TIMEOUT, || {
         let history = grid.json(&["cluster", "history"]);
         whole(&history, "moved_jobs") == 4 && service.received().refused > 0
     });

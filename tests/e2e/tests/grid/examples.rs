@@ -147,7 +147,7 @@ fn run_all(grid: &Grid, examples: &[String]) {
                 grid.submit(&["--hold", "--array", "0-9", "--", "true"])
             } else if has(&["exec", "requeue"]) {
                 let id = grid.submit(&["--array", "7", "--", "sleep", "100"]);
-                e2e::until("its task runs", crate::SOON, || grid.task(id)["state"] == "running");
+                e2e::until("its task runs", crate::SHORT_TIMEOUT, || grid.task(id)["state"] == "running");
                 id
             } else if has(&["retry", "rm"]) {
                 grid.shell("millgrid submit --wait --array 7 -- false").exits(1).id()

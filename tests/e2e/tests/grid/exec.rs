@@ -5,12 +5,12 @@ use std::{fs, process::Stdio};
 use e2e::{CommandLine, Grid, Options, Running, processes_of, text, until};
 use rustix::process::Signal;
 
-use crate::{SOON, access::User};
+use crate::{SHORT_TIMEOUT, access::User};
 
 const WAITS: [&str; 4] = ["--", "sh", "-c", "echo mine > file; until [ -e go ]; do sleep 0.1; done"];
 
 fn running(grid: &Grid, id: u64) -> String {
-    until("its process runs", SOON, || grid.task(id)["state"] == "running");
+    until("its process runs", SHORT_TIMEOUT, || grid.task(id)["state"] == "running");
     id.to_string()
 }
 
@@ -40,13 +40,13 @@ fn a_command_has_its_input_outputs_and_exit_code_and_ends_with_its_task() {
 
     let sleeps = || processes_of(grid.state()).iter().any(|line| line.ends_with(" sleep 1234 "));
     let interrupted = shell("sleep 1234; :");
-    until("it sleeps", SOON, sleeps);
+    until("it sleeps", SHORT_TIMEOUT, sleeps);
     interrupted.signal(Signal::INT);
     interrupted.output().exits(130);
-    until("it is killed", SOON, || !sleeps());
+    until("it is killed", SHORT_TIMEOUT, || !sleeps());
 
     let last = shell("echo last words; touch go; sleep 1234").output().exits(137).complains(&["the task has ended"]);
-    assert_eq!((&*last.stdout, text(&grid.wait_for_end(id, SOON), "state")), ("last words\n", "succeeded"));
+    assert_eq!((&*last.stdout, text(&grid.wait_for_end(id, SHORT_TIMEOUT), "state")), ("last words\n", "succeeded"));
     assert!(!sleeps() && grid.millgrid(["logs", &task]).ok().stdout.is_empty());
 }
 
@@ -59,7 +59,7 @@ fn no_byte_is_lost_or_doubled_when_the_leader_dies() {
     let script = "dd bs=1000 count=500 status=none; cd $0; echo >> half; until [ -e on ]; do sleep 0.1; done; cat";
     let mut command = grid.command(["task", "exec", &task, "--", "sh", "-c", script]);
     let copy = Running::start(command.arg(grid.work()).stdin(Stdio::from(fs::File::open(grid.file("lines")).unwrap())));
-    grid.wait_for_lines("half", 1, SOON);
+    grid.wait_for_lines("half", 1, SHORT_TIMEOUT);
     let leader = grid.leader();
     // The worker's answers to the steps that wait are lost with it.
     grid.dev("pause", &[&leader]).ok();
@@ -83,7 +83,7 @@ fn only_the_owner_and_admins_enter_and_each_start_is_audited() {
     ann.millgrid(&["run", "--", &program, "task", "exec", &task, "--", "true"]).exits(4).complains(&["a task may not"]);
 
     for (owner, outcome) in [("ann", "accepted"), ("bob", "refused"), ("ada", "accepted")] {
-        until("the start is audited", SOON, || {
+        until("the start is audited", SHORT_TIMEOUT, || {
             let audit = grid.millgrid(["cluster", "audit", "--owner", owner, "-o", "jsonl"]).ok().stdout;
             assert!(!audit.contains("hunter2"));
             audit.lines().any(|line| line.contains("ExecTask") && line.contains(outcome))

@@ -6,7 +6,7 @@ use std::time::Duration;
 use e2e::{CommandLine, Grid, text};
 use rustix::process::Signal;
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 #[test]
 fn run_ends_with_the_code_of_its_task() {
@@ -62,7 +62,7 @@ fn wait_takes_several_jobs() {
     grid.millgrid(["wait", &three, &five, "--any-outcome"]).ok();
     let long = grid.submit(&["--", "sleep", "600"]).to_string();
     let first = grid.millgrid(["wait", &long, &three, "--any"]).exits(3);
-    assert!(first.elapsed < SOON, "{:?}", first.elapsed);
+    assert!(first.elapsed < SHORT_TIMEOUT, "{:?}", first.elapsed);
     grid.millgrid(["cancel", &long]).ok();
 }
 
@@ -70,7 +70,7 @@ fn wait_takes_several_jobs() {
 fn a_time_out_is_124_and_the_job_goes_on() {
     let grid = Grid::shared();
     let id = grid.submit(&["--", "sleep", "600"]);
-    grid.wait_for_state(id, "running", SOON);
+    grid.wait_for_state(id, "running", SHORT_TIMEOUT);
     let output = grid.millgrid(["wait", &id.to_string(), "--timeout", "1s"]).exits(124);
     assert!(output.elapsed >= Duration::from_secs(1), "{:?}", output.elapsed);
     grid.millgrid(["run", "--timeout", "2s", "--label", "subject=time-out", "--", "sleep", "601"]).exits(124);
@@ -101,7 +101,7 @@ fn an_interrupted_run_is_130_and_says_how_to_cancel() {
         let jobs = list.as_array().unwrap().clone();
         jobs.into_iter().find(|job| job["name"] == "interrupted" && job["state"] == "running")
     };
-    let job = e2e::eventually("the job runs", SOON, find);
+    let job = e2e::eventually("the job runs", SHORT_TIMEOUT, find);
     assert!(run.is_running());
     run.signal(Signal::INT);
     let id = job["id"].as_u64().unwrap();
@@ -127,7 +127,7 @@ fn verbs_end_with_the_codes_of_the_table() {
     check(7, &["submit", "--mem", "4000T", "--", "true"]);
     check(7, &["run", "--gpus", "1", "--", "true"]);
     let ended = grid.submit(&["--", "true"]);
-    grid.wait_for_end(ended, SOON);
+    grid.wait_for_end(ended, SHORT_TIMEOUT);
     check(6, &["job", "hold", &ended.to_string()]);
     grid.submit(&["--request-id", "exit-code-conflict", "--", "true"]);
     check(6, &["submit", "--request-id", "exit-code-conflict", "--", "false"]);

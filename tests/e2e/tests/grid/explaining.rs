@@ -3,13 +3,13 @@
 use e2e::{CommandLine, Grid, Options, check_fields, text, until, whole};
 use serde_json::Value;
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 #[test]
 fn what_waits_for_room_says_how_much_and_behind_whom() {
     let grid = Grid::start(Options { workers: 2, cpus: 1, ..Options::default() });
     let blocking = grid.submit(&["--array", "0-1", "--", "sleep", "600"]).to_string();
-    until("both cpus are taken", SOON, || whole(&grid.json(&["queue", "show", "default"]), "running") == 2);
+    until("both cpus are taken", SHORT_TIMEOUT, || whole(&grid.json(&["queue", "show", "default"]), "running") == 2);
     let first = grid.submit(&["--", "true"]);
     let second = grid.submit(&["--", "true"]).to_string();
     let explanation = grid.json(&["explain", &second]);
@@ -31,7 +31,7 @@ fn what_failed_is_told_attempt_by_attempt_with_its_last_words() {
     let script = "for n in $(seq 30); do echo line $n of {attempt}; done; echo no such reference >&2; exit {attempt}";
     let options = ["--array", "5-6", "--retries", "1", "--backoff", "1s"];
     let id = grid.submit_shell(&options, script);
-    grid.wait_for_end(id, SOON);
+    grid.wait_for_end(id, SHORT_TIMEOUT);
     for selector in [id.to_string(), format!("{id}.5")] {
         let explanation = grid.json(&["explain", &selector]);
         let attempts: Vec<_> = explanation["attempts"].as_array().unwrap().clone();
@@ -47,7 +47,7 @@ fn what_failed_is_told_attempt_by_attempt_with_its_last_words() {
     }
     // A job that succeeded has nothing to explain.
     let fine = grid.submit(&["--", "true"]);
-    grid.wait_for_end(fine, SOON);
+    grid.wait_for_end(fine, SHORT_TIMEOUT);
     let explanation = grid.json(&["explain", &fine.to_string()]);
     assert_eq!((&explanation["attempts"], &explanation["log_tail"]), (&serde_json::json!([]), &Value::Null));
 }

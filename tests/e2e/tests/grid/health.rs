@@ -2,7 +2,7 @@
 
 use e2e::{CommandLine, Grid, Options, eventually, text, until, whole};
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 #[test]
 fn a_cordoned_worker_gets_nothing_until_it_is_uncordoned() {
@@ -11,7 +11,7 @@ fn a_cordoned_worker_gets_nothing_until_it_is_uncordoned() {
     let cordoned = grid.worker("worker-1");
     assert_eq!((text(&cordoned, "state"), text(&cordoned, "reason")), ("cordoned", "odd disk"), "{cordoned}");
     let id = grid.submit(&["--array", "0-9", "--", "true"]);
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     assert!(grid.tasks(id).iter().all(|task| task["worker"] == "worker-2"));
     let waiting = grid.submit(&["--constraint", "zone=dev-a", "--", "true"]);
     let explanation = grid.json(&["explain", &waiting.to_string()]);
@@ -20,7 +20,7 @@ fn a_cordoned_worker_gets_nothing_until_it_is_uncordoned() {
     assert!(about_it.is_some_and(|reason| text(reason, "advice").contains("uncordon")), "{explanation}");
     grid.millgrid(["worker", "uncordon", "worker-1"]).ok();
     assert_eq!(text(&grid.worker("worker-1"), "state"), "ready");
-    grid.succeeds(waiting, SOON);
+    grid.succeeds(waiting, SHORT_TIMEOUT);
     grid.millgrid(["worker", "cordon", "nosuch"]).exits(3);
 }
 
@@ -33,7 +33,7 @@ fn a_worker_on_which_everything_fails_is_quarantined_and_says_so() {
     std::fs::write(&scratch, "").unwrap();
     let mut jobs = Vec::new();
     // The quarantine begins with a failure after other tasks have succeeded elsewhere, so jobs keep coming.
-    let shown = eventually("it is quarantined", SOON * 2, || {
+    let shown = eventually("it is quarantined", SHORT_TIMEOUT * 2, || {
         jobs.extend([(); 2].map(|()| grid.submit(&["--scratch", "1G", "--", "sleep", "0.2"])));
         let shown = grid.worker("worker-1");
         (text(&shown, "state") == "quarantined").then_some(shown)
@@ -41,7 +41,7 @@ fn a_worker_on_which_everything_fails_is_quarantined_and_says_so() {
     assert!(!text(&shown, "reason").is_empty(), "{shown}");
     // No job fails: tasks are retried where they can run.
     for id in jobs {
-        grid.succeeds(id, SOON * 2);
+        grid.succeeds(id, SHORT_TIMEOUT * 2);
     }
     assert_eq!(text(&grid.worker("worker-2"), "state"), "ready");
     let waiting = grid.submit(&["--constraint", "zone=dev-a", "--scratch", "1G", "--", "true"]);
@@ -50,8 +50,8 @@ fn a_worker_on_which_everything_fails_is_quarantined_and_says_so() {
     assert!(reasons.iter().any(|reason| text(reason, "detail").contains("quarantined")), "{explanation}");
     std::fs::remove_file(&scratch).unwrap();
     grid.millgrid(["worker", "uncordon", "worker-1"]).ok();
-    grid.succeeds(waiting, SOON);
-    until("it is ready", SOON, || text(&grid.worker("worker-1"), "state") == "ready");
+    grid.succeeds(waiting, SHORT_TIMEOUT);
+    until("it is ready", SHORT_TIMEOUT, || text(&grid.worker("worker-1"), "state") == "ready");
     assert_eq!(whole(&grid.task(waiting), "attempt"), 1);
 }
 
@@ -62,7 +62,7 @@ fn failing_jobs_aimed_at_a_worker_leave_it_in_service() {
         let aimed = grid.submit(&["--constraint", "zone=dev-a", "--", "false"]);
         grid.millgrid(["wait", &aimed.to_string(), "--timeout", "30s"]).exits(1);
         if round == 0 {
-            grid.succeeds(grid.submit(&["--constraint", "zone!=dev-a", "--", "true"]), SOON);
+            grid.succeeds(grid.submit(&["--constraint", "zone!=dev-a", "--", "true"]), SHORT_TIMEOUT);
         }
     }
     assert_eq!(text(&grid.worker("worker-1"), "state"), "ready");

@@ -6,10 +6,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use e2e::{COORDINATORS, Cluster, CommandLine, Grid, Hosting, Options, check_fields, text, until, whole};
+use e2e::{COORDINATORS, Cluster, CommandLine, Grid, NetworkMode, Options, check_fields, text, until, whole};
 use serde_json::Value;
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 /// A job of each kind of end, by what it is.
 fn ended_jobs(grid: &Grid) -> BTreeMap<&'static str, u64> {
@@ -29,11 +29,11 @@ fn ended_jobs(grid: &Grid) -> BTreeMap<&'static str, u64> {
     grid.millgrid(["cancel", &held.to_string(), "--reason", "changed my mind"]).ok();
     jobs.insert("cancelled", held);
     for id in jobs.values() {
-        grid.wait_for_end(*id, SOON);
+        grid.wait_for_end(*id, SHORT_TIMEOUT);
     }
     // An owner's newest job stays: it is what `last` means.
     let last = grid.submit(&["--", "true"]);
-    grid.wait_for_end(last, SOON);
+    grid.wait_for_end(last, SHORT_TIMEOUT);
     jobs
 }
 
@@ -79,7 +79,7 @@ fn what_has_moved_answers_as_before_also_after_each_member_was_restarted() {
 
     let set = grid.json(&["cluster", "history", "--keep-jobs", "0"]);
     assert_eq!((whole(&set, "keep_jobs"), &set["keep_seconds"]), (0, &untouched["keep_seconds"]));
-    until("all jobs but the newest have moved", SOON, || {
+    until("all jobs but the newest have moved", SHORT_TIMEOUT, || {
         let now = grid.json(&["cluster", "history"]);
         whole(&now, "moved_jobs") == jobs.len() as u64 && now["settled_segments"] == now["segments"]
     });
@@ -97,7 +97,7 @@ fn check_writes(grid: &Grid, jobs: &BTreeMap<&'static str, u64>) {
     let id = |name: &str| jobs[name].to_string();
     let state = |option: &str, of: &str| {
         let job = grid.submit(&[option, &id(of), "--", "true"]);
-        text(&grid.wait_for_end(job, SOON), "state").to_owned()
+        text(&grid.wait_for_end(job, SHORT_TIMEOUT), "state").to_owned()
     };
     for (option, of, expected) in [
         ("--after", "good", "succeeded"),
@@ -111,7 +111,7 @@ fn check_writes(grid: &Grid, jobs: &BTreeMap<&'static str, u64>) {
     }
     let exit = format!("{}=3", id("bad"));
     let job = grid.submit(&["--after-exit", &exit, "--", "true"]);
-    grid.succeeds(job, SOON);
+    grid.succeeds(job, SHORT_TIMEOUT);
     let input = format!("job:{}/res/b", id("outputs"));
     assert_eq!(grid.millgrid(["run", "--in", &input, "--", "cat", "b"]).ok().stdout, "two\n");
 
@@ -125,11 +125,11 @@ fn check_writes(grid: &Grid, jobs: &BTreeMap<&'static str, u64>) {
     // A request that is repeated gets its first answer, wherever the job is.
     let same = ["--request-id", "moving", "--", "echo", "once"];
     let first = grid.submit(&same);
-    grid.wait_for_end(first, SOON);
+    grid.wait_for_end(first, SHORT_TIMEOUT);
     let newest = grid.submit(&["--", "true"]);
-    grid.wait_for_end(newest, SOON);
+    grid.wait_for_end(newest, SHORT_TIMEOUT);
     let moved = || whole(&grid.json(&["cluster", "history"]), "moved_jobs");
-    until("it has moved", SOON, || moved() == newest - 1);
+    until("it has moved", SHORT_TIMEOUT, || moved() == newest - 1);
     assert_eq!(grid.submit(&same), first);
     grid.millgrid(["submit", "--request-id", "moving", "--", "echo", "twice"]).exits(6);
     assert_eq!(grid.millgrid(["wait", &first.to_string()]).ok().stdout, "");
@@ -137,7 +137,7 @@ fn check_writes(grid: &Grid, jobs: &BTreeMap<&'static str, u64>) {
 
 /// A cluster that moves ended jobs at once, and forgets its log soon.
 fn hasty() -> Cluster {
-    let mut grid = Cluster::prepare(Hosting::Loopback);
+    let mut grid = Cluster::prepare(NetworkMode::Loopback);
     grid.set_all("HISTORY_PAUSE", "100ms");
     grid.set_all("SNAPSHOT_COMMANDS", "100");
     grid.set_all("LOG_ENTRIES_KEPT", "10");
@@ -155,7 +155,7 @@ fn has_all(grid: &Cluster, name: &str, segments: u64, other: &str) {
         let read = |name: &str| fs::read(segment(grid, name, number)).ok();
         read(name).is_some() && read(name) == read(other)
     };
-    until(&format!("{name} has {segments} segments"), SOON, || (1..=segments).all(same));
+    until(&format!("{name} has {segments} segments"), SHORT_TIMEOUT, || (1..=segments).all(same));
 }
 
 /// Runs jobs to their ends, and waits until all but the newest have moved.
@@ -163,13 +163,13 @@ fn has_all(grid: &Cluster, name: &str, segments: u64, other: &str) {
 fn run_and_move(grid: &Cluster, count: usize) -> Value {
     let script = ["--", "sh", "-c", "exit 3"];
     let newest = (0..count).map(|_| grid.submit(&script)).max().unwrap();
-    grid.wait_for_state(newest, "failed", SOON);
+    grid.wait_for_state(newest, "failed", SHORT_TIMEOUT);
     moved(grid, newest - 1)
 }
 
 #[track_caller]
 fn moved(grid: &Cluster, jobs: u64) -> Value {
-    e2e::eventually(&format!("{jobs} jobs have moved"), SOON, || {
+    e2e::eventually(&format!("{jobs} jobs have moved"), SHORT_TIMEOUT, || {
         let now = grid.json(&["cluster", "history"]);
         (whole(&now, "moved_jobs") == jobs && now["settled_segments"] == now["segments"]).then_some(now)
     })
@@ -191,12 +191,14 @@ fn a_member_that_comes_back_by_a_snapshot_has_and_gives_the_history() {
     grid.kill(away);
     let segments = whole(&run_and_move(&grid, 60), "segments");
     assert!(segments > first, "{segments} segments, {first} before it went");
-    until("the others have dropped what it misses of the log", SOON, || {
+    until("the others have dropped what it misses of the log", SHORT_TIMEOUT, || {
         grid.log(&leader).contains("log compacted") && grid.log(third).contains("log compacted")
     });
     let before = list(&grid);
     grid.start_one(away);
-    until("it gets a snapshot", SOON, || grid.log(away).contains("a snapshot of the leader's replaces the state"));
+    until("it gets a snapshot", SHORT_TIMEOUT, || {
+        grid.log(away).contains("a snapshot of the leader's replaces the state")
+    });
     has_all(&grid, away, segments, &leader);
     grid.check_replicas();
 
@@ -247,7 +249,7 @@ fn a_segment_that_is_lost_on_a_disk_is_taken_from_another_member() {
         // The member that is asked reads the segment from its disk, unless it has read it before.
         let asked = ["ls", "--all", "-o", "json", "--limit", "1000", "--endpoint", &grid.endpoint(name)];
         assert_eq!(grid.millgrid(asked).ok().stdout, before, "{name} is asked");
-        until(&format!("{name} has it again"), SOON, || is_whole(&path));
+        until(&format!("{name} has it again"), SHORT_TIMEOUT, || is_whole(&path));
         assert_eq!(grid.log(name).contains("is damaged"), damage.is_some(), "{name}");
     }
 
@@ -256,7 +258,7 @@ fn a_segment_that_is_lost_on_a_disk_is_taken_from_another_member() {
     let path = segment(&grid, "c2", 1);
     flip(&path, good.len() - 1);
     grid.start_one("c2");
-    until("c2 has it again", SOON, || is_whole(&path));
+    until("c2 has it again", SHORT_TIMEOUT, || is_whole(&path));
 
     // No member has the segment, even in memory: the job is known, and the error says why it can't be shown.
     for name in COORDINATORS {
@@ -288,7 +290,7 @@ fn the_rules_rise_once_every_member_follows_them_and_nobody_goes_back() {
     for name in ["c2", "c3", "c1"] {
         grid.transfer_leader(name);
         let id = grid.submit(&["--", "true"]);
-        grid.wait_for_state(id, "succeeded", SOON);
+        grid.wait_for_state(id, "succeeded", SHORT_TIMEOUT);
         let now = grid.json(&["cluster", "history"]);
         assert_eq!((whole(&now, "rules_version"), whole(&now, "moved_jobs")), (1, 0));
     }
@@ -300,7 +302,7 @@ fn the_rules_rise_once_every_member_follows_them_and_nobody_goes_back() {
     grid.kill("c1");
     grid.set("c1", newest_rules, "2");
     grid.start_one("c1");
-    until("the rules have risen", SOON, || whole(&grid.json(&["cluster", "history"]), "rules_version") == 2);
+    until("the rules have risen", SHORT_TIMEOUT, || whole(&grid.json(&["cluster", "history"]), "rules_version") == 2);
     grid.millgrid(["cluster", "history", "--keep-jobs", "0"]).ok();
     // Jobs that ended under the old rules move too.
     run_and_move(&grid, 2);
@@ -312,7 +314,7 @@ fn the_rules_rise_once_every_member_follows_them_and_nobody_goes_back() {
     for _ in 0..2 {
         let before = grid.log(older).len();
         grid.start_one(older);
-        assert_eq!(grid.exit_code(older, SOON), 72);
+        assert_eq!(grid.exit_code(older, SHORT_TIMEOUT), 72);
         let log = grid.log(older).split_off(before);
         let why = "the grid follows rules 2, this coordinator no more than 1: run a newer release";
         assert!(log.contains(why), "no `{why}` in\n{log}");

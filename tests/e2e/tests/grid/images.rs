@@ -8,7 +8,7 @@ use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf, process::Stdio};
 use e2e::{CommandLine, Finished, Grid, Machine, Options, Test, text, until};
 use serde_json::json;
 
-use crate::{SOON, access::User};
+use crate::{SHORT_TIMEOUT, access::User};
 use making::{CREDENTIALS, Layout, PROGRAMS, Registry};
 
 const REGISTRY: &str = "docker-registry/usr/bin/docker-registry";
@@ -83,7 +83,7 @@ fn a_tag_is_reused_without_its_layers_until_it_moves() {
     let [programs, one, two] = [PROGRAMS, "echo one > mark", "echo two > mark"].map(|script| layout.layer(script));
     let check = |image: &str, mark: &str, reused: Option<u64>| {
         let id = grid.submit_shell(&["--image", image, "--reuse", "--out", "out=s3://dev/o/{job}/"], "cat /mark > out");
-        grid.wait_for_state(id, "succeeded", SOON);
+        grid.wait_for_state(id, "succeeded", SHORT_TIMEOUT);
         let job = grid.job(id);
         assert_eq!((job["reused"]["job_id"].as_u64(), job["spec"]["reuse"].as_bool()), (reused, Some(true)), "{job}");
         assert_eq!(grid.get(&format!("o/{id}/out")).unwrap().trim(), mark);
@@ -188,7 +188,7 @@ fn the_unpacker_has_no_rights_when_it_begins_to_read() {
     let (mut command, user) = (e2e::bare("millgrid-worker"), "2000997001");
     let unpacker = command.args(["unpack", user, "0"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let users = format!("Uid:\t{user}\t{user}\t{user}");
-    until("it is sealed", SOON, || {
+    until("it is sealed", SHORT_TIMEOUT, || {
         let status = fs::read_to_string(format!("/proc/{}/status", unpacker.id())).unwrap();
         [users.as_str(), "CapPrm:\t0000000000000000", "Seccomp:\t2"].iter().all(|line| status.contains(*line))
     });
@@ -205,9 +205,9 @@ fn the_image_of_a_running_task_outlasts_its_agent_and_evictions() {
     let script = "echo > began; until [ -e go ]; do sleep 0.05; done; test -s /a";
     let id = grid.submit_shell(&["--image", &image, "--cpus", "0.5"], script);
     let work = machine.state().join(format!("tasks/{id}.0.1/work"));
-    until("it runs", SOON, || work.join("began").exists());
+    until("it runs", SHORT_TIMEOUT, || work.join("began").exists());
     machine.restart();
-    until("its start is reported", SOON, || grid.task(id)["state"] == "running");
+    until("its start is reported", SHORT_TIMEOUT, || grid.task(id)["state"] == "running");
     assert_eq!(grid.task(id)["image_digest"], manifest["digest"]);
     for name in ["b", "c", "d"] {
         build(name);
@@ -215,7 +215,7 @@ fn the_image_of_a_running_task_outlasts_its_agent_and_evictions() {
     }
     assert_eq!(fs::read_dir(machine.state().join("images")).unwrap().count(), 5, "three layers and two roots");
     fs::write(work.join("go"), "").unwrap();
-    grid.wait_for_state(id, "succeeded", SOON);
+    grid.wait_for_state(id, "succeeded", SHORT_TIMEOUT);
     assert_eq!(grid.task(id)["image_digest"], manifest["digest"]);
 }
 
@@ -226,7 +226,7 @@ fn a_command_beside_a_task_has_its_image_and_user_also_after_an_upgrade() {
     layout.image(&[&layout.layer(PROGRAMS), &layout.layer("echo inside > mark")], json!({ "User": "70:80" }));
     let script = "until [ -e go ]; do sleep 0.05; done";
     let id = grid.submit_shell(&["--image", &layout.reference(), "--cpus", "0.5"], script);
-    until("its process runs", SOON, || grid.task(id)["state"] == "running");
+    until("its process runs", SHORT_TIMEOUT, || grid.task(id)["state"] == "running");
     let task = id.to_string();
     let enter = || {
         let beside = grid.millgrid(["task", "exec", &task, "--", "sh", "-c", "id -u; id -g; cat /mark"]);
@@ -235,12 +235,12 @@ fn a_command_beside_a_task_has_its_image_and_user_also_after_an_upgrade() {
     };
     enter();
     let (keeper, program) = (machine.keeper_pid(), machine.upgrade());
-    until("the keeper runs the new program", SOON, || {
+    until("the keeper runs the new program", SHORT_TIMEOUT, || {
         fs::read_link(format!("/proc/{keeper}/exe")).is_ok_and(|path| path == program)
     });
     enter();
     fs::write(machine.state().join(format!("tasks/{id}.0.1/work/go")), "").unwrap();
-    grid.wait_for_state(id, "succeeded", SOON);
+    grid.wait_for_state(id, "succeeded", SHORT_TIMEOUT);
 }
 
 #[test]
@@ -266,7 +266,7 @@ fn debian_is_pulled_once_from_a_private_registry_and_for_its_owner_alone() {
     let script = "set -e; dpkg -s bash; perl -e 1; test -e /etc/debian_version -a ! -u /bin/su; ! env | grep hunter2";
     let id =
         grid.submit_shell(&[&["--image", &first, "--array", "1-8", "--cpus", "0.5"], &secret[..]].concat(), script);
-    grid.wait_for_state(id, "succeeded", 4 * SOON);
+    grid.wait_for_state(id, "succeeded", 4 * SHORT_TIMEOUT);
     assert_eq!(run(&grid, &second, &secret, "test ! -e /etc/debian_version; whoami").ok().stdout, "nobody\n");
     assert_eq!(registry.downloads(&base), 1);
     run(&grid, &format!("{first}0"), &secret, ":").exits(125).complains(&["no such image"]);

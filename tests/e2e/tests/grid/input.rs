@@ -9,7 +9,7 @@ use std::{
 
 use e2e::{CommandLine, Finished, Grid, Options, Running, text};
 
-use super::SOON;
+use super::SHORT_TIMEOUT;
 
 #[test]
 fn run_passes_its_input_on_and_a_task_reads_as_much_of_it_as_it_likes() {
@@ -93,7 +93,7 @@ fn a_slow_producer_is_waited_for_and_keeps_what_the_task_does_not_read() {
     command.stdin(reader.try_clone().unwrap());
     let run = Running::start(&mut command);
     writer.write_all(b"1\n").unwrap();
-    grid.wait_for_lines("slow-lines", 1, SOON);
+    grid.wait_for_lines("slow-lines", 1, SHORT_TIMEOUT);
     writer.write_all(b"2\n3\n").unwrap();
     run.output().ok();
     drop(writer);
@@ -132,12 +132,12 @@ fn input_goes_on_with_another_leader_agent_and_worker() {
     command.stdin(reader);
     let run = Running::start(&mut command);
     writer.write_all(b"1\n").unwrap();
-    grid.wait_for_lines("lines", 1, SOON);
+    grid.wait_for_lines("lines", 1, SHORT_TIMEOUT);
 
     let leader = grid.leader();
     grid.dev("kill", &[&leader]).ok();
     writer.write_all(b"2\n").unwrap();
-    grid.wait_for_lines("lines", 2, SOON);
+    grid.wait_for_lines("lines", 2, SHORT_TIMEOUT);
     grid.dev("restart", &[&leader]).ok();
 
     let job = grid.json(&["show", "last"]);
@@ -146,11 +146,11 @@ fn input_goes_on_with_another_leader_agent_and_worker() {
     grid.dev("kill", &[&worker, "--agent-only"]).ok();
     grid.dev("restart", &[&worker]).ok();
     writer.write_all(b"3\n").unwrap();
-    grid.wait_for_lines("lines", 3, SOON);
+    grid.wait_for_lines("lines", 3, SHORT_TIMEOUT);
 
     // The task restarts on another worker, and gets the whole input again.
     grid.dev("spot", &[&worker, "--notice", "2s"]).ok();
-    grid.wait_for_lines("lines", 6, SOON);
+    grid.wait_for_lines("lines", 6, SHORT_TIMEOUT);
     writer.write_all(b"4\n").unwrap();
     drop(writer);
     run.output().ok();

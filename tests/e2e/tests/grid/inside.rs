@@ -4,7 +4,7 @@ use std::fs;
 
 use e2e::{CommandLine, Grid, Options, Running, Test, eventually, text, until, whole};
 
-use crate::{SOON, sandbox::logs};
+use crate::{SHORT_TIMEOUT, sandbox::logs};
 
 /// Submits a shell script that finds the command line as `$mg`.
 #[track_caller]
@@ -25,7 +25,7 @@ fn a_task_submits_follows_and_cancels_with_the_rights_of_its_owner() {
         $mg cluster status >&2
         $mg cluster transfer-leader || echo refused with $?";
     let outer = submit(&grid, &["--cpus", "0.5"], script);
-    let job = grid.wait_for_end(outer, SOON);
+    let job = grid.wait_for_end(outer, SHORT_TIMEOUT);
     let log = logs(&grid, outer);
     assert_eq!(text(&job, "state"), "succeeded", "{log}");
     assert!(log.contains("inner says hello") && log.contains("refused with 4"), "{log}");
@@ -48,7 +48,7 @@ fn the_secret_of_a_task_is_worth_nothing_once_it_is_over() {
         go.display()
     );
     let id = grid.submit_shell(&["--cpus", "0.5"], &script);
-    let words = eventually("the task told its secret", SOON, || {
+    let words = eventually("the task told its secret", SHORT_TIMEOUT, || {
         let words = fs::read_to_string(&told).ok()?;
         words.ends_with('\n').then(|| words.trim().to_owned())
     });
@@ -62,7 +62,7 @@ fn the_secret_of_a_task_is_worth_nothing_once_it_is_over() {
     // A forged token for another attempt.
     ask(&token.replacen(&format!("{id}."), &format!("{}.", id + 1), 1)).exits(4).complains(&["no valid task token"]);
     fs::write(go, "").unwrap();
-    grid.wait_for_end(id, SOON);
+    grid.wait_for_end(id, SHORT_TIMEOUT);
     ask(token).exits(4).complains(&["the task that makes this call has ended"]);
 }
 
@@ -71,13 +71,13 @@ fn a_task_goes_on_when_its_agent_and_the_leader_are_replaced() {
     let grid = Grid::start(Options { workers: 1, cpus: 2, ..Options::default() });
     let script = "touch waits; until [ -e go ]; do sleep 0.05; done; $mg run -- echo inner; $mg submit --wait -- true";
     let outer = submit(&grid, &["--chdir", grid.work().to_str().unwrap()], script);
-    until("the task waits", SOON, || grid.file("waits").exists());
+    until("the task waits", SHORT_TIMEOUT, || grid.file("waits").exists());
     grid.dev("kill", &["worker-1", "--agent-only"]).ok();
     grid.dev("restart", &["worker-1"]).ok();
     let leader = grid.leader();
     grid.dev("kill", &[&leader]).ok();
     fs::write(grid.file("go"), "").unwrap();
-    let job = grid.wait_for_end(outer, SOON);
+    let job = grid.wait_for_end(outer, SHORT_TIMEOUT);
     assert_eq!(text(&job, "state"), "succeeded", "{}", logs(&grid, outer));
     assert!(logs(&grid, outer).contains("inner\n"));
     grid.dev("restart", &[&leader]).ok();
@@ -88,7 +88,7 @@ fn a_nested_wait_that_never_ends_is_explained() {
     let grid = Grid::start(Options { workers: 1, cpus: 2, ..Options::default() });
     let outer = submit(&grid, &["--array", "0-1"], "$mg submit --wait -- true");
     let inner = outer + 1;
-    until("both tasks have submitted a job", SOON, || {
+    until("both tasks have submitted a job", SHORT_TIMEOUT, || {
         grid.millgrid(["show", &(outer + 2).to_string(), "-o", "json"]).code == 0
     });
     let explanation = grid.json(&["explain", &inner.to_string()]);
@@ -97,11 +97,11 @@ fn a_nested_wait_that_never_ends_is_explained() {
     assert!(text(first, "detail").contains(&format!("task {outer}.")), "{explanation}");
     assert!(text(&explanation, "summary").contains("they deadlock"), "{explanation}");
     assert!(explanation["estimated_start_time"].is_null(), "{explanation}");
-    until("who waits is told", SOON, || logs(&grid, outer).contains("can't start: task"));
+    until("who waits is told", SHORT_TIMEOUT, || logs(&grid, outer).contains("can't start: task"));
     // Cancelling one parent task ends the deadlock.
     grid.millgrid(["cancel", &format!("{outer}.0")]).ok();
-    grid.wait_for_end(inner, SOON);
-    grid.wait_for_end(outer, SOON);
+    grid.wait_for_end(inner, SHORT_TIMEOUT);
+    grid.wait_for_end(outer, SHORT_TIMEOUT);
 }
 
 #[test]
@@ -111,16 +111,16 @@ fn progress_is_shown_while_its_tasks_run() {
     let id = submit(&grid, &["--array", "3-4", "--cpus", "0.1"], script);
     let (job, told) = (id.to_string(), grid.file("progress-told"));
     let waiting = Running::start(grid.command(["wait", &job]).stderr(fs::File::create(&told).unwrap()));
-    until("wait tells it", SOON, || fs::read_to_string(&told).unwrap().contains("40/100 (40%), phase 2"));
+    until("wait tells it", SHORT_TIMEOUT, || fs::read_to_string(&told).unwrap().contains("40/100 (40%), phase 2"));
     for (words, expected) in [
         (["show", &job], "40/100 (40%), phase 2"),
         (["show", &format!("{id}.4")], "20/50 (40%)"),
         (["ls", "--limit=1000"], "0/2 (40%)"),
     ] {
-        until(expected, SOON, || grid.millgrid(words).ok().stdout.contains(expected));
+        until(expected, SHORT_TIMEOUT, || grid.millgrid(words).ok().stdout.contains(expected));
     }
     grid.millgrid(["cancel", &format!("{id}.3")]).ok();
-    until("an ended task counts no more", SOON, || grid.job(id)["progress"]["total"] == 50);
+    until("an ended task counts no more", SHORT_TIMEOUT, || grid.job(id)["progress"]["total"] == 50);
     grid.millgrid(["cancel", &job]).ok();
     waiting.output().exits(125);
     grid.millgrid(["progress", "1/2"]).exits(2).complains(&["only a task"]);
@@ -139,10 +139,10 @@ fn the_message_of_an_array_outlasts_its_sender() {
         let job = grid.job(id);
         job["progress"]["message"] == "found it" && job["progress"]["message_index"] == 3
     };
-    until("the message is shown", SOON, is_shown);
+    until("the message is shown", SHORT_TIMEOUT, is_shown);
     fs::write(gate, "").unwrap();
-    until("its sender has ended", SOON, || grid.tasks(id)[0]["state"] == "succeeded");
-    until("the message is still shown", SOON, is_shown);
+    until("its sender has ended", SHORT_TIMEOUT, || grid.tasks(id)[0]["state"] == "succeeded");
+    until("the message is still shown", SHORT_TIMEOUT, is_shown);
     grid.millgrid(["cancel", &id.to_string()]).ok();
-    grid.wait_for_end(id, SOON);
+    grid.wait_for_end(id, SHORT_TIMEOUT);
 }

@@ -3,7 +3,7 @@
 use e2e::{CommandLine, Grid, check_fields, text, whole};
 use serde_json::Value;
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 const JOB: &str = "schema:text id:whole name:text? state:text held:bool queue:text owner:text labels:object \
     priority:integer task_count:whole tasks:object exit_code:integer? cause:text? create_time:time \
@@ -32,7 +32,7 @@ fn a_job_has_all_its_fields_before_and_after_its_end() {
     assert_eq!((text(&job, "name"), text(&job, "queue"), text(&job["labels"], "team")), ("shape", "default", "ml"));
     assert!(job["exit_code"].is_null() && job["cause"].is_null() && job["end_time"].is_null(), "{job}");
     grid.millgrid(["job", "release", &id.to_string()]).ok();
-    let job = grid.wait_for_end(id, SOON);
+    let job = grid.wait_for_end(id, SHORT_TIMEOUT);
     check_job(&job);
     assert_eq!((&job["exit_code"], &job["held"]), (&Value::from(0), &Value::from(false)));
     assert!(job["start_time"].is_string() && job["end_time"].is_string(), "{job}");
@@ -42,7 +42,7 @@ fn a_job_has_all_its_fields_before_and_after_its_end() {
 fn a_failed_job_says_its_code_and_cause() {
     let grid = Grid::shared();
     let id = grid.submit_shell(&[], "exit 5");
-    let job = grid.wait_for_end(id, SOON);
+    let job = grid.wait_for_end(id, SHORT_TIMEOUT);
     check_job(&job);
     assert_eq!((text(&job, "state"), &job["exit_code"], text(&job, "cause")), ("failed", &Value::from(5), "exit_code"));
 }
@@ -51,7 +51,7 @@ fn a_failed_job_says_its_code_and_cause() {
 fn tasks_and_attempts_have_all_their_fields() {
     let grid = Grid::shared();
     let id = grid.submit_shell(&["--array", "3-5", "--retries", "1"], "test $MILLGRID_ATTEMPT = 2");
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     let tasks = grid.tasks(id);
     assert_eq!(tasks.iter().map(|task| whole(task, "index")).collect::<Vec<_>>(), [3, 4, 5]);
     for task in &tasks {

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use e2e::{COORDINATORS, CommandLine, Grid, Options, Running, Test, text, until, whole};
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 /// Kills of the leader under load.
 const KILLS: usize = 5;
@@ -23,12 +23,12 @@ fn a_running_array_survives_its_leader_again_and_again() {
         let name = format!("survives-{round}");
         let file = grid.file(&name).display().to_string();
         let array = grid.submit_shell(&["--array", "0-1999"], &format!("echo {{index}} >> {file}"));
-        grid.wait_for_lines(&name, 100, SOON);
+        grid.wait_for_lines(&name, 100, SHORT_TIMEOUT);
         let killed = kill_leader(&grid);
         // The client's own retry carries it over the change of leader.
         let submit = grid.millgrid(["submit", "--timeout", "20s", "--", "true"]).ok();
         acknowledged.push(submit.id());
-        let job = grid.wait_for_end(array, 4 * SOON);
+        let job = grid.wait_for_end(array, 4 * SHORT_TIMEOUT);
         assert_eq!(whole(&job["tasks"], "succeeded"), 2000, "{job}");
         let mut ran: Vec<u32> = grid.lines(&name).iter().map(|line| line.parse().unwrap()).collect();
         ran.sort_unstable();
@@ -38,7 +38,7 @@ fn a_running_array_survives_its_leader_again_and_again() {
         grid.check_replicas();
     }
     for id in acknowledged {
-        grid.succeeds(id, SOON);
+        grid.succeeds(id, SHORT_TIMEOUT);
     }
 }
 
@@ -48,7 +48,7 @@ fn who_follows_a_task_sees_each_line_once_whatever_happens_to_leaders() {
     let file = grid.file("followed").display().to_string();
     let script = format!("for n in 1 2 3 4 5 6 7 8; do echo line $n; echo line $n >> {file}; sleep 0.5; done; exit 5");
     let run = grid.start_millgrid(["run", "--", "sh", "-c", &script]);
-    grid.wait_for_lines("followed", 2, SOON);
+    grid.wait_for_lines("followed", 2, SHORT_TIMEOUT);
     let killed = kill_leader(&grid);
     let output = run.output().exits(5);
     let expected: Vec<String> = (1..=8).map(|number| format!("line {number}")).collect();
@@ -61,14 +61,14 @@ fn cancel_and_release_get_through_a_change_of_leader() {
     let grid = Grid::start(Options { workers: 1, ..Options::default() });
     let running = grid.submit(&["--", "sleep", "600"]);
     let held = grid.submit(&["--hold", "--", "true"]);
-    grid.wait_for_state(running, "running", SOON);
+    grid.wait_for_state(running, "running", SHORT_TIMEOUT);
     let killed = kill_leader(&grid);
     let cancel = grid.start_millgrid(["cancel", &running.to_string()]);
     let release = grid.start_millgrid(["job", "release", &held.to_string()]);
     cancel.output().ok();
     release.output().ok();
-    assert_eq!(text(&grid.wait_for_end(running, SOON), "state"), "cancelled");
-    grid.succeeds(held, SOON);
+    assert_eq!(text(&grid.wait_for_end(running, SHORT_TIMEOUT), "state"), "cancelled");
+    grid.succeeds(held, SHORT_TIMEOUT);
     grid.dev("restart", &[&killed]).ok();
 }
 
@@ -94,11 +94,11 @@ fn a_paused_leader_is_replaced_and_follows_when_it_wakes() {
     let long = grid.submit_shell(&[], "sleep 5; echo slept");
     grid.dev("pause", &["leader"]).ok();
     let id = grid.millgrid(["submit", "--timeout", "20s", "--", "true"]).ok().id();
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     assert_ne!(grid.leader(), leader);
     grid.dev("resume", &[&leader]).ok();
     grid.check_replicas();
-    grid.succeeds(long, SOON);
+    grid.succeeds(long, SHORT_TIMEOUT);
     assert_eq!(whole(&grid.task(long), "attempt"), 1);
 }
 
@@ -111,19 +111,19 @@ fn a_running_task_survives_the_loss_of_all_coordinators() {
     let ended = grid.submit(&["--", "true"]);
     let waiting = grid.submit(&["--after", &running.to_string(), "--", "true"]);
     let held = grid.submit(&["--hold", "--array", "0-9999", "--", "true"]);
-    grid.wait_for_end(ended, SOON);
-    grid.wait_for_lines("through", 2, SOON);
+    grid.wait_for_end(ended, SHORT_TIMEOUT);
+    grid.wait_for_lines("through", 2, SHORT_TIMEOUT);
     COORDINATORS.iter().for_each(|name| drop(grid.dev("kill", &[name]).ok()));
     let killed = Instant::now();
     grid.millgrid(["show", &ended.to_string(), "--timeout", "1s"]).exits(5);
-    until("4 s have passed", SOON, || killed.elapsed() > Duration::from_secs(4));
+    until("4 s have passed", SHORT_TIMEOUT, || killed.elapsed() > Duration::from_secs(4));
     COORDINATORS.iter().for_each(|name| drop(grid.dev("restart", &[name]).ok()));
-    grid.succeeds(running, SOON);
+    grid.succeeds(running, SHORT_TIMEOUT);
     assert_eq!(grid.lines("through"), ["start", "start", "end", "end"], "nothing was started again");
     for task in grid.tasks(running) {
         assert_eq!(whole(&task, "attempt"), 1, "{task}");
     }
-    grid.succeeds(waiting, SOON);
+    grid.succeeds(waiting, SHORT_TIMEOUT);
     assert_eq!(text(&grid.job(ended), "state"), "succeeded");
     assert_eq!(whole(&grid.job(held)["tasks"], "queued"), 10_000);
 }
@@ -133,11 +133,11 @@ fn a_task_that_ends_while_nobody_listens_is_recorded() {
     let grid = Grid::start(Options::default());
     let file = grid.file("unheard").display().to_string();
     let id = grid.submit_shell(&[], &format!("echo up >> {file}; sleep 2; echo end >> {file}; exit 6"));
-    grid.wait_for_lines("unheard", 1, SOON);
+    grid.wait_for_lines("unheard", 1, SHORT_TIMEOUT);
     COORDINATORS.iter().for_each(|name| drop(grid.dev("kill", &[name]).ok()));
-    grid.wait_for_lines("unheard", 2, SOON);
+    grid.wait_for_lines("unheard", 2, SHORT_TIMEOUT);
     COORDINATORS.iter().for_each(|name| drop(grid.dev("restart", &[name]).ok()));
-    let job = grid.wait_for_end(id, SOON);
+    let job = grid.wait_for_end(id, SHORT_TIMEOUT);
     assert_eq!((text(&job, "state"), &job["exit_code"]), ("failed", &6.into()));
     assert_eq!(whole(&grid.task(id), "attempt"), 1);
 }
@@ -154,7 +154,7 @@ fn without_a_majority_nothing_is_acknowledged() {
     others.iter().for_each(|name| drop(grid.dev("restart", &[name]).ok()));
     // The same request afterwards is one job, whatever became of the first try.
     let id = grid.submit(&["--request-id", "minority", "--", "true"]);
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     assert_eq!(grid.millgrid(["ls", "--all", "-o", "id"]).ok().stdout, format!("{id}\n"));
 }
 
@@ -165,7 +165,7 @@ fn a_follower_that_missed_much_catches_up() {
     let follower = COORDINATORS.into_iter().find(|name| *name != leader).unwrap();
     grid.dev("kill", &[follower]).ok();
     let array = grid.submit(&["--array", "0-499", "--", "true"]);
-    assert_eq!(whole(&grid.wait_for_end(array, SOON)["tasks"], "succeeded"), 500);
+    assert_eq!(whole(&grid.wait_for_end(array, SHORT_TIMEOUT)["tasks"], "succeeded"), 500);
     grid.dev("restart", &[follower]).ok();
     grid.check_replicas();
     // The follower is a full member: it may lead, as soon as the leader knows that it has everything.

@@ -5,13 +5,13 @@ use std::time::Duration;
 use e2e::{CommandLine, Grid, text, whole};
 use serde_json::Value;
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 #[test]
 fn a_task_over_its_time_is_asked_to_end() {
     let grid = Grid::shared();
     let id = grid.submit_shell(&["--time", "1s"], "trap 'echo asked; exit 0' TERM; while :; do sleep 0.05; done");
-    grid.fails(id, "time_limit", SOON);
+    grid.fails(id, "time_limit", SHORT_TIMEOUT);
     assert_eq!(grid.logs(id), "asked\n");
 }
 
@@ -36,7 +36,7 @@ fn a_task_knows_its_deadline() {
 fn time_limits_are_retried_when_asked_for() {
     let grid = Grid::shared();
     let id = grid.submit_shell(&["--time", "1s", "--retries", "1"], "test {attempt} = 2 || sleep 600");
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     assert_eq!(text(&grid.task(id)["attempt_list"][0], "cause"), "time_limit");
 }
 
@@ -45,10 +45,10 @@ fn job_set_gives_a_running_task_more_time() {
     let grid = Grid::shared();
     let file = grid.file("more-time").display().to_string();
     let id = grid.submit_shell(&["--time", "6s"], &format!("echo up >> {file}; sleep 7; exit 4"));
-    grid.wait_for_lines("more-time", 1, SOON);
+    grid.wait_for_lines("more-time", 1, SHORT_TIMEOUT);
     grid.millgrid(["job", "set", &id.to_string(), "--time", "1h"]).ok();
     assert_eq!(grid.job(id)["spec"]["time_limit"], 3600.0);
-    let job = grid.wait_for_end(id, SOON);
+    let job = grid.wait_for_end(id, SHORT_TIMEOUT);
     assert_eq!((text(&job, "cause"), &job["exit_code"]), ("exit_code", &4.into()), "{job}");
     let ended = grid.millgrid(["job", "set", &id.to_string(), "--time", "2h"]).exits(6);
     ended.complains(&["has ended"]);
@@ -59,20 +59,20 @@ fn job_set_gives_a_running_task_less_time() {
     let grid = Grid::shared();
     let file = grid.file("less-time").display().to_string();
     let id = grid.submit_shell(&[], &format!("echo up >> {file}; exec sleep 600"));
-    grid.wait_for_lines("less-time", 1, SOON);
+    grid.wait_for_lines("less-time", 1, SHORT_TIMEOUT);
     grid.millgrid(["job", "set", &id.to_string(), "--time", "1s"]).ok();
-    grid.fails(id, "time_limit", SOON);
+    grid.fails(id, "time_limit", SHORT_TIMEOUT);
 }
 
 #[test]
 fn a_job_that_never_starts_fails_when_its_time_in_the_queue_is_over() {
     let grid = Grid::shared();
     let id = grid.submit(&["--queue-time", "2s", "--constraint", "zone=nowhere", "--array", "0-2", "--", "true"]);
-    let job = grid.fails(id, "queue_time_limit", SOON);
+    let job = grid.fails(id, "queue_time_limit", SHORT_TIMEOUT);
     assert_eq!(whole(&job["tasks"], "failed"), 3, "{job}");
     // A job that started in time has as long as it wants.
     let id = grid.submit(&["--queue-time", "20s", "--", "sleep", "1"]);
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn a_job_ends_when_its_time_in_all_is_over() {
     // One task runs, the others wait for it; retries don't help.
     let options = ["--total-time", "4s", "--retries", "5", "--array", "0-2%1"];
     let id = grid.submit_shell(&options, &format!("echo up >> {file}; exec sleep 600"));
-    let job = grid.fails(id, "time_limit", SOON);
+    let job = grid.fails(id, "time_limit", SHORT_TIMEOUT);
     assert_eq!(whole(&job["tasks"], "failed"), 3, "{job}");
     assert_eq!(grid.lines("total"), ["up"]);
 }

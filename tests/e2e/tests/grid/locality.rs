@@ -2,14 +2,14 @@
 
 use e2e::{CommandLine, Grid, Options, text};
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 #[test]
 fn a_worker_that_holds_the_inputs_is_preferred_while_it_has_room() {
     let grid = Grid::start(Options { workers: 2, cpus: 1, ..Options::default() });
     let worker_of = |options: &[&str]| {
         let id = grid.submit_shell(options, "true");
-        grid.succeeds(id, SOON);
+        grid.succeeds(id, SHORT_TIMEOUT);
         text(&grid.task(id), "worker").to_owned()
     };
     grid.put("7", vec![0; 16 << 20]);
@@ -28,6 +28,6 @@ fn a_worker_that_holds_the_inputs_is_preferred_while_it_has_room() {
         assert_eq!(worker_of(options), holder, "{options:?}");
     }
     assert_eq!(worker_of(&small), usual);
-    grid.wait_for_state(grid.submit_shell(&large, "sleep 600"), "running", SOON);
+    grid.wait_for_state(grid.submit_shell(&large, "sleep 600"), "running", SHORT_TIMEOUT);
     assert_eq!(worker_of(&large), usual);
 }

@@ -10,7 +10,7 @@ use std::{
 use e2e::{CommandLine, Environment, Grid, Options, Running, until};
 use serde_json::Value;
 
-use crate::{SOON, access::User};
+use crate::{SHORT_TIMEOUT, access::User};
 
 /// The whole lines of JSON in a file that is being written.
 fn documents(grid: &Grid, file: &str) -> Vec<Value> {
@@ -42,9 +42,9 @@ fn watches_and_top_go_on_under_a_new_leader_and_show_no_foreign_jobs() {
     script.env("PROGRAM", millgrid.get_program()).env("TERM", "xterm").env("SHELL", "/bin/sh");
     let top = into("screen", script.current_dir(grid.work()).stdin(keys_in).stderr(Stdio::piped()));
     let screen = || String::from_utf8_lossy(&fs::read(grid.file("screen")).unwrap()).into_owned();
-    let shows = |text: &str| until(&format!("top shows {text}"), SOON, || screen().contains(text));
+    let shows = |text: &str| until(&format!("top shows {text}"), SHORT_TIMEOUT, || screen().contains(text));
     shows("(held)");
-    ["mine", "all", "his", "events"].iter().for_each(|file| grid.wait_for_lines(file, 1, SOON));
+    ["mine", "all", "his", "events"].iter().for_each(|file| grid.wait_for_lines(file, 1, SHORT_TIMEOUT));
 
     let leader = grid.leader();
     grid.dev("kill", &[&leader]).ok();
@@ -52,7 +52,7 @@ fn watches_and_top_go_on_under_a_new_leader_and_show_no_foreign_jobs() {
     grid.millgrid(["job", "release", &held.to_string()]).ok();
     let later = bob.millgrid(&["submit", "--hold", "--name", "ZZZZ", "--", "true"]).ok().id();
     for (file, id, state) in [("mine", held, "succeeded"), ("all", later, "queued"), ("his", later, "queued")] {
-        until(&format!("{file}: {id} is {state}"), SOON, || {
+        until(&format!("{file}: {id} is {state}"), SHORT_TIMEOUT, || {
             documents(&grid, file).iter().any(|job| job["id"] == id && job["state"] == state)
         });
     }
@@ -79,10 +79,10 @@ fn watches_and_top_go_on_under_a_new_leader_and_show_no_foreign_jobs() {
 fn logs_of_an_array_are_filtered_by_time_attempt_and_pattern() {
     let grid = Grid::shared();
     let id = grid.submit_shell(&["--array", "0-1"], "echo first; printf 'last {attempt}'; exit {index}");
-    grid.wait_for_end(id, SOON);
+    grid.wait_for_end(id, SHORT_TIMEOUT);
     let job = id.to_string();
     grid.millgrid(["retry", &job, "--failed"]).ok();
-    grid.wait_for_end(id, SOON);
+    grid.wait_for_end(id, SHORT_TIMEOUT);
     let check = |options: &[&str], expected: &[&str]| {
         let output = grid.millgrid([&["logs", &job], options].concat()).ok();
         let mut lines: Vec<_> = output.stdout.lines().map(|line| line.strip_prefix(&job).unwrap()).collect();
@@ -109,14 +109,14 @@ fn since_selects_the_lines_of_running_and_of_stored_logs() {
         let output = grid.millgrid([&["logs", "1"], options].concat()).ok();
         output.stdout + &output.stderr
     };
-    until("both have written", SOON, || logs(&["--stderr"]).matches("old").count() == 2);
-    until("the lines are old", SOON, || logs(&["--since", "1s", "--tail", "1"]).is_empty());
+    until("both have written", SHORT_TIMEOUT, || logs(&["--stderr"]).matches("old").count() == 2);
+    until("the lines are old", SHORT_TIMEOUT, || logs(&["--since", "1s", "--tail", "1"]).is_empty());
     let between = Instant::now();
     // The margin is for the start of the command, by which the time that it asks for is later than `between`.
-    until("the lines are older", SOON, || logs(&["--since", "5s", "--tail", "1"]).is_empty());
+    until("the lines are older", SHORT_TIMEOUT, || logs(&["--since", "5s", "--tail", "1"]).is_empty());
     let check = || {
         for options in [&[][..], &["--tail", "5"]] {
-            until(&format!("new lines alone with {options:?}"), SOON, || {
+            until(&format!("new lines alone with {options:?}"), SHORT_TIMEOUT, || {
                 let since = format!("{}ms", between.elapsed().as_millis());
                 logs(&[&["--since", &since], options].concat()) == "1.1 | new\n1.70000 | new\n"
             });
@@ -125,9 +125,9 @@ fn since_selects_the_lines_of_running_and_of_stored_logs() {
     fs::write(grid.file("on"), "").unwrap();
     check();
     fs::write(grid.file("end"), "").unwrap();
-    grid.wait_for_end(id, SOON);
+    grid.wait_for_end(id, SHORT_TIMEOUT);
     let find = format!("find '{}' -name stdout.times", grid.state().display());
-    until("the worker has deleted its spools", SOON, || grid.shell(&find).stdout.is_empty());
+    until("the worker has deleted its spools", SHORT_TIMEOUT, || grid.shell(&find).stdout.is_empty());
     check();
     assert_eq!(logs(&["--since", "1h"]).lines().count(), 70_005);
 }

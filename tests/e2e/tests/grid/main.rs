@@ -78,7 +78,7 @@ mod workers;
 use std::time::Duration;
 
 /// The timeout for conditions that should hold at once, with room for a busy machine.
-const SOON: Duration = Duration::from_secs(30);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The timeout for a session to expire: 35 s, and up to 60 s from a change of leader.
 const EXPIRY: Duration = Duration::from_secs(110);

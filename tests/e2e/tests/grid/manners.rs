@@ -4,7 +4,7 @@ use std::fs;
 
 use e2e::{CommandLine, Finished, Grid, Options, Running, Test, until};
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 /// A use of each verb that calls the grid. They may run in any order, or all at once. Job 1 has succeeded; `$HELD` and `$FAILED`
 /// stand for a job of the line's own, `$N` for a number that no other round has.
@@ -101,7 +101,7 @@ fn every_verb_works_at_a_follower_and_through_a_failover_with_one_notice_at_most
     let script = "echo begun; until [ -e over ]; do sleep 0.2; done; echo ended";
     let mut run = grid.command(["run", "--array", "0-2", "--cpus", "0.1", "--", "sh", "-c", script]);
     let run = Running::start(run.stdout(fs::File::create(grid.file("mirrored")).unwrap()));
-    grid.wait_for_lines("mirrored", 3, SOON);
+    grid.wait_for_lines("mirrored", 3, SHORT_TIMEOUT);
     grid.dev("kill", &[&leader]).ok();
     grid.dev("kill", &[follower]).ok();
     let begin = |(at, words)| {
@@ -110,7 +110,9 @@ fn every_verb_works_at_a_follower_and_through_a_failover_with_one_notice_at_most
     };
     let running: Vec<Running> = all.iter().enumerate().map(begin).collect();
     let said = |at: usize| grid.lines(&format!("stderr-{at}"));
-    until("most have given notice", SOON, || (0..all.len()).filter(|at| !said(*at).is_empty()).count() > all.len() / 2);
+    until("most have given notice", SHORT_TIMEOUT, || {
+        (0..all.len()).filter(|at| !said(*at).is_empty()).count() > all.len() / 2
+    });
     grid.dev("restart", &[follower]).ok();
     let mut wrong = Vec::new();
     for (at, (running, calm)) in running.into_iter().zip(calm).enumerate() {

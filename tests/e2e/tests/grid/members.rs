@@ -2,10 +2,10 @@
 
 use std::{fs, time::Instant};
 
-use e2e::{COORDINATORS, Cluster, CommandLine, Grid, Hosting, Options, text, until, whole};
+use e2e::{COORDINATORS, Cluster, CommandLine, Grid, NetworkMode, Options, text, until, whole};
 use serde_json::Value;
 
-use super::SOON;
+use super::SHORT_TIMEOUT;
 
 const WORKER: &str = "worker-1";
 
@@ -19,7 +19,7 @@ fn whoever_tries_it_loses_a_coordinator_and_starts_another() {
     let before = disk(&grid.members(), "c2");
     grid.dev("lose", &["c2"]).ok();
     grid.dev("restart", &["c2"]).ok();
-    until("the grid is whole again", SOON, || {
+    until("the grid is whole again", SHORT_TIMEOUT, || {
         let members = grid.members();
         is_whole(&members) && disk(&members, "c2") != before
     });
@@ -30,7 +30,7 @@ fn whoever_tries_it_loses_a_coordinator_and_starts_another() {
 #[test]
 fn coordinators_are_lost_again_and_again_under_load_and_nothing_acknowledged_is() {
     let s3 = Grid::shared();
-    let mut grid = Cluster::prepare(Hosting::Loopback);
+    let mut grid = Cluster::prepare(NetworkMode::Loopback);
     let mut endpoints = COORDINATORS.map(|name| grid.endpoint(name)).to_vec();
     for name in COORDINATORS {
         grid.move_elsewhere(name);
@@ -62,7 +62,7 @@ fn coordinators_are_lost_again_and_again_under_load_and_nothing_acknowledged_is(
         grid.move_elsewhere(lost);
         let started = Instant::now();
         grid.start_one(lost);
-        until("the grid is whole again", SOON, || {
+        until("the grid is whole again", SHORT_TIMEOUT, || {
             acknowledged.push(grid.submit(&["--", "true"]));
             let members = grid.members();
             is_whole(&members) && disk(&members, lost) != before
@@ -70,7 +70,7 @@ fn coordinators_are_lost_again_and_again_under_load_and_nothing_acknowledged_is(
         times.push(started.elapsed());
     }
     for job in acknowledged.iter().chain(&arrays) {
-        grid.wait_for_state(*job, "succeeded", 2 * SOON);
+        grid.wait_for_state(*job, "succeeded", 2 * SHORT_TIMEOUT);
     }
     grid.check_replicas();
     let mut ran: Vec<String> = fs::read_to_string(mark).unwrap().lines().map(str::to_owned).collect();
@@ -88,7 +88,7 @@ fn coordinators_are_lost_again_and_again_under_load_and_nothing_acknowledged_is(
 
 #[test]
 fn a_new_machine_takes_a_lost_ones_place_elsewhere_and_the_old_disk_never_comes_back() {
-    let mut grid = Cluster::prepare(Hosting::Loopback);
+    let mut grid = Cluster::prepare(NetworkMode::Loopback);
     let join = COORDINATORS.map(|name| grid.endpoint(name)).join(",");
     grid.set_all("REPLACE_AFTER", "2s");
     grid.set_all("JOIN", &join);
@@ -100,7 +100,7 @@ fn a_new_machine_takes_a_lost_ones_place_elsewhere_and_the_old_disk_never_comes_
     fs::rename(&data, &kept).unwrap();
     grid.move_elsewhere(lost);
     grid.start_one(lost);
-    until("the grid is whole again", SOON, || is_whole(&grid.members()));
+    until("the grid is whole again", SHORT_TIMEOUT, || is_whole(&grid.members()));
     grid.check_replicas();
     assert_eq!(text(&grid.job(job), "state"), "queued");
 
@@ -108,22 +108,22 @@ fn a_new_machine_takes_a_lost_ones_place_elsewhere_and_the_old_disk_never_comes_
     fs::remove_dir_all(&data).unwrap();
     fs::rename(&kept, &data).unwrap();
     grid.start_one(lost);
-    assert_eq!(grid.exit_code(lost, SOON), 73, "{}", grid.log(lost));
+    assert_eq!(grid.exit_code(lost, SHORT_TIMEOUT), 73, "{}", grid.log(lost));
     grid.start_one(lost);
-    assert_eq!(grid.exit_code(lost, SOON), 73, "{}", grid.log(lost));
+    assert_eq!(grid.exit_code(lost, SHORT_TIMEOUT), 73, "{}", grid.log(lost));
 }
 
 #[test]
 fn a_grid_of_one_grows_to_three_and_five_and_shrinks_to_three_while_it_runs() {
-    let mut grid = Cluster::prepare(Hosting::Loopback);
+    let mut grid = Cluster::prepare(NetworkMode::Loopback);
     let first = grid.endpoint("c1");
     for name in ["c2", "c3"] {
         grid.set(name, "MILLGRID_COORDINATOR_JOIN", &first);
     }
     grid.start_one("c1");
     let alone = |arguments: &[&str]| grid.millgrid([arguments, &["--endpoint", &first]].concat());
-    until("it is bootstrapped", SOON, || alone(&["cluster", "bootstrap", "--single"]).code == 0);
-    until("it leads", SOON, || alone(&["submit", "--hold", "--", "true"]).code == 0);
+    until("it is bootstrapped", SHORT_TIMEOUT, || alone(&["cluster", "bootstrap", "--single"]).code == 0);
+    until("it leads", SHORT_TIMEOUT, || alone(&["submit", "--hold", "--", "true"]).code == 0);
     alone(&["cluster", "add", "c1"]).exits(6);
     alone(&["cluster", "remove", "c1"]).exits(6).complains(&["the only coordinator"]);
     alone(&["cluster", "remove", "c9"]).exits(3);
@@ -131,7 +131,7 @@ fn a_grid_of_one_grows_to_three_and_five_and_shrinks_to_three_while_it_runs() {
     alone(&["cluster", "add", "c3"]).ok();
     grid.start_one("c2");
     grid.start_one("c3");
-    until("three vote", SOON, || is_whole(&grid.members()));
+    until("three vote", SHORT_TIMEOUT, || is_whole(&grid.members()));
     grid.check_replicas();
 
     for name in ["c4", "c5"] {
@@ -140,7 +140,7 @@ fn a_grid_of_one_grows_to_three_and_five_and_shrinks_to_three_while_it_runs() {
         grid.start_one(name);
     }
     let five_vote = |grid: &Cluster| all_vote(&grid.members(), 5);
-    until("five vote", SOON, || {
+    until("five vote", SHORT_TIMEOUT, || {
         // A new leader doesn't know which members the former one let in.
         ["c4", "c5"].iter().for_each(|name| drop(grid.millgrid(["cluster", "add", name])));
         five_vote(&grid)
@@ -149,13 +149,13 @@ fn a_grid_of_one_grows_to_three_and_five_and_shrinks_to_three_while_it_runs() {
     ["c1", "c2"].iter().for_each(|name| grid.kill(name));
     grid.submit(&["--hold", "--", "true"]);
     ["c1", "c2"].iter().for_each(|name| grid.start_one(name));
-    until("five vote again", SOON, || five_vote(&grid));
+    until("five vote again", SHORT_TIMEOUT, || five_vote(&grid));
 
     for name in ["c4", "c5"] {
         // A leader that is to go hands leadership on first.
         grid.transfer_leader(name);
         grid.millgrid(["cluster", "remove", name]).ok();
-        assert_eq!(grid.exit_code(name, SOON), 73, "{}", grid.log(name));
+        assert_eq!(grid.exit_code(name, SHORT_TIMEOUT), 73, "{}", grid.log(name));
     }
     grid.check_replicas();
     // Three members survive the loss of one; five of which two are gone would not.

@@ -2,12 +2,12 @@
 
 use e2e::{CommandLine, Grid, Options, Test, text, until, whole};
 
-use crate::{SOON, queues::most_at_once};
+use crate::{SHORT_TIMEOUT, queues::most_at_once};
 
 /// The workers that ran an array with these options, each once.
 fn workers_of(grid: &Test, options: &[&str]) -> Vec<String> {
     let id = grid.submit(&[options, &["--array", "0-7", "--", "true"]].concat());
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     let mut workers: Vec<String> = grid.tasks(id).iter().map(|task| text(task, "worker").to_owned()).collect();
     workers.sort();
     workers.dedup();
@@ -58,18 +58,18 @@ fn licenses_are_never_used_more_often_than_there_are() {
     let options = ["--cpus", "0.1", "--license", "solver", "--array"];
     let jobs = ["0-11", "0-3"].map(|array| grid.submit_shell(&[&options[..], &[array]].concat(), &script));
     for id in jobs {
-        grid.succeeds(id, SOON);
+        grid.succeeds(id, SHORT_TIMEOUT);
     }
     assert_eq!(most_at_once(&grid, "licensed"), 2);
     let holder = grid.submit(&["--license", "solver=2", "--", "sleep", "600"]).to_string();
     let used = || grid.json(&["license", "ls"])[0]["used"].clone();
-    until("it has its licenses", SOON, || used() == 2);
+    until("it has its licenses", SHORT_TIMEOUT, || used() == 2);
     let waiting = grid.submit(&["--license", "solver", "--", "true"]);
     let explanation = grid.json(&["explain", &waiting.to_string()]);
     assert_eq!(explanation["reasons"][0]["reason"], "resources_license", "{explanation}");
     grid.millgrid(["cancel", &holder]).ok();
-    grid.succeeds(waiting, SOON);
-    until("all were given back", SOON, || used() == 0);
+    grid.succeeds(waiting, SHORT_TIMEOUT);
+    until("all were given back", SHORT_TIMEOUT, || used() == 0);
     grid.millgrid(["submit", "--license", "solver=3", "--", "true"]).exits(7).complains(&["solver"]);
     grid.millgrid(["submit", "--license", "nosuch", "--", "true"]).exits(3).complains(&["nosuch", "license"]);
     grid.millgrid(["license", "set", "solver", "--total", "0"]).ok();

@@ -4,7 +4,7 @@ use std::time::UNIX_EPOCH;
 
 use e2e::{CommandLine, Grid, Options, Test, text, until};
 
-use crate::{EXPIRY, SOON};
+use crate::{EXPIRY, SHORT_TIMEOUT};
 
 #[test]
 fn nodes_reach_each_other_and_restart_together_from_their_checkpoint() {
@@ -32,7 +32,7 @@ fn check_launch_agent(grid: &Test) {
     let staging = ["--in", "s3://dev/given:out/given", "--out", "out/*=s3://dev/first/"];
     let id =
         grid.submit_shell(&[&["--nodes", "3", "--procs", "2", "--launch", "first"], &staging[..]].concat(), script);
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     let expected = "3 127.0.0.1 127.0.0.1,127.0.0.1,127.0.0.1\n127.0.0.1 slots=6\n0 /millgrid-task/work to-0\n\
                     1 /millgrid-task/work to-1\n2 /millgrid-task/work to-2\nexit 7\nexit 255\nwaits\nsignalled\n";
     assert_eq!(log(grid, id, 0), expected);
@@ -60,7 +60,7 @@ fn check_losses(grid: &Test) {
         assert_eq!(grid.get(&format!("lost/{rank}/result")).unwrap(), format!("3.{rank}\n"));
     }
     grid.millgrid(["logs", &format!("{id}.2")]).ok().complains(&["only that of node 0 is saved"]);
-    until("the checkpoint is deleted", SOON, || grid.stored("checkpoints", "1.0").is_empty());
+    until("the checkpoint is deleted", SHORT_TIMEOUT, || grid.stored("checkpoints", "1.0").is_empty());
 }
 
 /// Agents restart more often than a job may lose a worker.
@@ -84,11 +84,11 @@ fn check_idle_node(grid: &Test) {
         until [ $(date +%s) -ge $((MILLGRID_DEADLINE - 2)) ]; do sleep 0.1; done";
     let options = ["--nodes", "2", "--launch", "first", "--time", "6s", "--out", "part=s3://dev/idle/{index}/"];
     let id = grid.submit_shell(&options, script);
-    until("node 1 has its output", SOON, || log(grid, id, 0).ends_with('\n'));
+    until("node 1 has its output", SHORT_TIMEOUT, || log(grid, id, 0).ends_with('\n'));
     let (deadline, node) = (log(grid, id, 0).trim().parse::<u64>().unwrap(), grid.tasks(id).swap_remove(0));
     grid.dev("kill", &[text(&node, "worker"), "--agent-only"]).ok();
-    until("the time limit has passed", SOON, || UNIX_EPOCH.elapsed().unwrap().as_secs() > deadline + 1);
+    until("the time limit has passed", SHORT_TIMEOUT, || UNIX_EPOCH.elapsed().unwrap().as_secs() > deadline + 1);
     grid.dev("restart", &[text(&node, "worker")]).ok();
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     assert_eq!(grid.get("idle/1/part").unwrap(), "one\n");
 }

@@ -3,10 +3,10 @@
 
 use std::fs;
 
-use e2e::{COORDINATORS, Cluster, CommandLine, Hosting, text, until, whole};
+use e2e::{COORDINATORS, Cluster, CommandLine, NetworkMode, text, until, whole};
 
 use crate::{
-    SOON,
+    SHORT_TIMEOUT,
     certificates::sign_expired,
     members::{disk, is_whole},
 };
@@ -14,7 +14,7 @@ use crate::{
 #[test]
 fn all_coordinators_are_upgraded_and_then_replaced_under_load_and_nobody_notices() {
     const RULES: &str = "MILLGRID_COORDINATOR_NEWEST_RULES";
-    let mut grid = Cluster::prepare(Hosting::Loopback);
+    let mut grid = Cluster::prepare(NetworkMode::Loopback);
     let join = COORDINATORS.map(|name| grid.endpoint(name)).join(",");
     for name in COORDINATORS {
         grid.set(name, RULES, "1");
@@ -35,23 +35,23 @@ fn all_coordinators_are_upgraded_and_then_replaced_under_load_and_nobody_notices
         assert_eq!(rules(&grid), 1, "{name} couldn't follow newer ones");
         grid.terminate(name);
         load(&grid);
-        assert_eq!(grid.exit_code(name, SOON), 0, "{}", grid.log(name));
+        assert_eq!(grid.exit_code(name, SHORT_TIMEOUT), 0, "{}", grid.log(name));
         load(&grid);
         grid.unset(name, RULES);
         grid.start_one(name);
-        until("it is back", SOON, || is_whole(&grid.members()));
+        until("it is back", SHORT_TIMEOUT, || is_whole(&grid.members()));
     }
-    until("the rules have risen", SOON, || rules(&grid) >= 6);
+    until("the rules have risen", SHORT_TIMEOUT, || rules(&grid) >= 6);
 
     for name in [first, second, &leader] {
         let before = disk(&grid.members(), name);
         grid.terminate(name);
-        assert_eq!(grid.exit_code(name, SOON), 0, "{}", grid.log(name));
+        assert_eq!(grid.exit_code(name, SHORT_TIMEOUT), 0, "{}", grid.log(name));
         fs::remove_dir_all(grid.data(name)).unwrap();
         grid.start_one(name);
-        until("it is refused", SOON, || grid.log(name).contains("is a member already"));
+        until("it is refused", SHORT_TIMEOUT, || grid.log(name).contains("is a member already"));
         load(&grid);
-        until("another disk has its place", SOON, || {
+        until("another disk has its place", SHORT_TIMEOUT, || {
             let members = grid.members();
             // A new leader doesn't know what the former one was told.
             if disk(&members, name) == before {
@@ -62,7 +62,7 @@ fn all_coordinators_are_upgraded_and_then_replaced_under_load_and_nobody_notices
     }
     fs::write(go, "").unwrap();
     for job in acknowledged {
-        grid.wait_for_state(job, "succeeded", SOON);
+        grid.wait_for_state(job, "succeeded", SHORT_TIMEOUT);
     }
     assert_eq!(grid.lines("ran").len(), 1 + 9 * 20, "each task once");
     grid.check_replicas();
@@ -70,7 +70,7 @@ fn all_coordinators_are_upgraded_and_then_replaced_under_load_and_nobody_notices
 
 #[test]
 fn a_coordinator_whose_certificate_has_expired_comes_back_with_another() {
-    let mut grid = Cluster::prepare(Hosting::Loopback);
+    let mut grid = Cluster::prepare(NetworkMode::Loopback);
     grid.start();
     let job = grid.submit(&["--hold", "--", "true"]);
     let [late, _] = grid.others(&grid.leader());
@@ -78,13 +78,13 @@ fn a_coordinator_whose_certificate_has_expired_comes_back_with_another() {
     sign_expired(&grid.certificates(), "coordinator", late, &[host], &grid.certificates().join(format!("{late}.pem")));
     grid.kill(late);
     grid.start_one(late);
-    until("the others miss it", SOON, || {
+    until("the others miss it", SHORT_TIMEOUT, || {
         grid.members().iter().any(|member| text(member, "name") == late && member["reachable"] == false)
     });
     assert_eq!(text(&grid.job(job), "state"), "queued");
 
     // The process finds the new files by itself.
     grid.issue(&grid.certificates(), "coordinator", late);
-    until("the grid is whole again", SOON, || is_whole(&grid.members()));
+    until("the grid is whole again", SHORT_TIMEOUT, || is_whole(&grid.members()));
     grid.check_replicas();
 }

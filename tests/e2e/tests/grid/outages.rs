@@ -5,7 +5,7 @@ use std::fs;
 use e2e::{CommandLine, Grid, Options, Outage, Running, S3Relay, until};
 
 use crate::{
-    SOON,
+    SHORT_TIMEOUT,
     images::making::{Layout, PROGRAMS},
 };
 
@@ -17,7 +17,7 @@ fn relay(grid: &Grid) -> S3Relay {
 
 #[track_caller]
 fn waits(grid: &Grid, id: u64, activity: &str) {
-    until(&format!("`explain` shows that job {id} waits"), SOON, || {
+    until(&format!("`explain` shows that job {id} waits"), SHORT_TIMEOUT, || {
         let explained = grid.millgrid(["explain", &id.to_string()]).ok().stdout;
         [activity, "retrying for up to", "Connection refused"].iter().all(|part| explained.contains(part))
     });
@@ -35,7 +35,7 @@ fn tasks_wait_for_s3_and_run_once_unless_they_are_cancelled() {
     let script = format!("echo > ckpt/a; echo >> {started}; until [ -e {gate} ]; do sleep 0.1; done; exit 85");
     let script = format!("[ -e ckpt/a ] && exit 0; {script}");
     let [saves, saves_in_vain] = [(); 2].map(|()| submit(&["--checkpoint", "ckpt", "--requeue-exit", "85"], &script));
-    grid.wait_for_lines("started", 2, SOON);
+    grid.wait_for_lines("started", 2, SHORT_TIMEOUT);
 
     relay.set(Some(Outage::Refused));
     fs::write(gate, "").unwrap();
@@ -48,12 +48,12 @@ fn tasks_wait_for_s3_and_run_once_unless_they_are_cancelled() {
     for (id, activity) in [(saves_in_vain, "checkpoint"), (uploads_in_vain, "outputs")] {
         waits(&grid, id, activity);
         grid.millgrid(["cancel", &id.to_string()]).ok();
-        grid.wait_for_state(id, "cancelled", SOON);
+        grid.wait_for_state(id, "cancelled", SHORT_TIMEOUT);
     }
 
     relay.set(None);
     for (id, attempts) in [(uploads, 1), (fetches, 1), (saves, 2)] {
-        grid.succeeds(id, SOON);
+        grid.succeeds(id, SHORT_TIMEOUT);
         assert_eq!(grid.task(id)["attempt"], attempts);
     }
     assert_eq!(grid.lines("started").len(), 2, "the second attempt has found the checkpoint");
@@ -65,7 +65,7 @@ fn tasks_wait_for_s3_and_run_once_unless_they_are_cancelled() {
     restart.args(["dev", "restart", "worker-1", "--state"]).arg(grid.state());
     Running::start(restart.env("MILLGRID_WORKER_OUTAGE_TIMEOUT", "1s")).output().ok();
     relay.set(Some(Outage::Unavailable));
-    grid.fails(submit(&output, "echo done > y"), "stage_out", SOON);
+    grid.fails(submit(&output, "echo done > y"), "stage_out", SHORT_TIMEOUT);
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn the_pull_of_an_image_waits_for_its_source() {
     let id = grid.submit_shell(&["--at-most-once", "--image", "s3://dev/tool:v1"], ":");
     waits(&grid, id, "image");
     relay.set(None);
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn an_output_name_that_s3_rejects_fails_once() {
         [(control, "a key can't contain"), (long, "S3's limit of 1024"), ("touch taken", "rejected/taken")]
     {
         let id = grid.submit_shell(&["--out", "**=s3://dev/rejected/"], script);
-        grid.fails(id, "stage_out", SOON);
+        grid.fails(id, "stage_out", SHORT_TIMEOUT);
         assert_eq!(grid.task(id)["attempt"], 1, "{script}");
         grid.millgrid(["wait", &id.to_string()]).complains(&[why]);
     }

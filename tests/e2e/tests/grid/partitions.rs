@@ -2,17 +2,17 @@
 
 use std::time::{Duration, Instant};
 
-use e2e::{Cluster, CommandLine, Finished, Hosting, Network, Running, text, until, whole};
+use e2e::{Cluster, CommandLine, Finished, Network, NetworkMode, Running, text, until, whole};
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 /// A submit whose timeout outlasts a change of leader.
-const PATIENT: [&str; 3] = ["submit", "--timeout", "20s"];
+const SUBMIT_WITH_LONG_TIMEOUT: [&str; 3] = ["submit", "--timeout", "20s"];
 
 /// A grid with a worker on hosts of their own, and a second client; `None` where that isn't permitted.
 fn grid() -> Option<Cluster> {
     let network = Network::of(&["c1", "c2", "c3", "worker-1", "client", "witness"])?;
-    let mut grid = Cluster::prepare(Hosting::Network(network));
+    let mut grid = Cluster::prepare(NetworkMode::Network(network));
     grid.start_with_worker();
     Some(grid)
 }
@@ -34,8 +34,8 @@ fn says_nothing(output: Running) {
 /// Submits until there is an answer, and lets it run.
 #[track_caller]
 fn goes_on(grid: &Cluster) -> u64 {
-    let id = grid.millgrid(PATIENT.iter().chain(&["--", "true"])).ok().id();
-    grid.wait_for_state(id, "succeeded", SOON);
+    let id = grid.millgrid(SUBMIT_WITH_LONG_TIMEOUT.iter().chain(&["--", "true"])).ok().id();
+    grid.wait_for_state(id, "succeeded", SHORT_TIMEOUT);
     id
 }
 
@@ -65,11 +65,11 @@ fn a_leader_that_is_cut_off_is_replaced_and_answers_nothing_meanwhile() {
     grid.network().heal();
     grid.check_replicas();
     for id in [before, during, held.parse().unwrap()] {
-        grid.wait_for_state(id, "succeeded", SOON);
+        grid.wait_for_state(id, "succeeded", SHORT_TIMEOUT);
     }
     // A repeat of the unacknowledged submit makes exactly one job.
     let again = grid.submit(&["--request-id", "cut-off", "--", "true"]);
-    grid.wait_for_state(again, "succeeded", SOON);
+    grid.wait_for_state(again, "succeeded", SHORT_TIMEOUT);
     let ids = grid.millgrid(["ls", "--all", "-o", "id"]).ok().ids();
     let mut expected = vec![before, during, held.parse().unwrap(), again];
     expected.sort_unstable();
@@ -105,7 +105,7 @@ fn a_worker_that_is_cut_off_for_ten_seconds_loses_nothing() {
         let file = grid.file(name).display().to_string();
         let script = format!("echo up >> {file}; {wait}; echo end >> {file}");
         let id = grid.submit_shell(&[], &script);
-        until("it runs", SOON, || grid.lines(name) == ["up"]);
+        until("it runs", SHORT_TIMEOUT, || grid.lines(name) == ["up"]);
         id
     };
     let gate = |name: &str| grid.file(&format!("{name}-gate"));
@@ -116,15 +116,15 @@ fn a_worker_that_is_cut_off_for_ten_seconds_loses_nothing() {
     let cut = Instant::now();
     // One task ends during the partition, the other after it.
     std::fs::write(gate("unheard"), "").unwrap();
-    until("it ended", SOON, || grid.lines("unheard") == ["up", "end"]);
+    until("it ended", SHORT_TIMEOUT, || grid.lines("unheard") == ["up", "end"]);
     assert_eq!(text(&grid.job(unheard), "state"), "running");
-    until("it was away for 10 s", SOON, || cut.elapsed() >= Duration::from_secs(10));
+    until("it was away for 10 s", SHORT_TIMEOUT, || cut.elapsed() >= Duration::from_secs(10));
     grid.network().heal();
     assert!(cut.elapsed() < Duration::from_secs(20), "the machine is too slow to tell: {:?}", cut.elapsed());
-    grid.wait_for_state(unheard, "succeeded", SOON);
+    grid.wait_for_state(unheard, "succeeded", SHORT_TIMEOUT);
     assert_eq!(text(&grid.job(through), "state"), "running");
     std::fs::write(gate("through"), "").unwrap();
-    grid.wait_for_state(through, "succeeded", SOON);
+    grid.wait_for_state(through, "succeeded", SHORT_TIMEOUT);
     for (id, name) in [(unheard, "unheard"), (through, "through")] {
         assert_eq!(grid.lines(name), ["up", "end"]);
         assert_eq!(whole(&grid.job(id)["task_list"][0], "attempt"), 1);

@@ -2,7 +2,7 @@
 
 use e2e::{CommandLine, Grid, Options, text, until, whole};
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 #[test]
 fn a_pool_grows_with_the_work_and_shrinks_to_nothing() {
@@ -13,17 +13,19 @@ fn a_pool_grows_with_the_work_and_shrinks_to_nothing() {
     assert_eq!((whole(&pool, "max"), whole(&pool["groups"][0], "cpu_milli")), (2, 1_000));
     grid.millgrid(create).exits(6).complains(&["pool set"]);
     let id = grid.submit_shell(&["--array", "0-3"], "echo $MILLGRID_TASK_INDEX >> ran; sleep 1");
-    until("machines start", SOON, || grid.millgrid(["explain", &id.to_string()]).ok().stdout.contains("scaling_up"));
+    until("machines start", SHORT_TIMEOUT, || {
+        grid.millgrid(["explain", &id.to_string()]).ok().stdout.contains("scaling_up")
+    });
     // The next leader goes on with the same machines.
     let leader = grid.leader();
     grid.dev("kill", &[&leader]).ok();
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     let mut workers: Vec<String> = grid.tasks(id).iter().map(|task| text(task, "worker").to_owned()).collect();
     workers.sort();
     workers.dedup();
     assert_eq!(workers, ["cpu-1", "cpu-2"]);
     let show = || grid.json(&["pool", "show", "cpu"]);
-    until("all are gone", SOON, || {
+    until("all are gone", SHORT_TIMEOUT, || {
         let pool = show();
         whole(&pool, "desired") + whole(&pool, "draining") == 0
     });
@@ -38,9 +40,9 @@ fn a_pool_grows_with_the_work_and_shrinks_to_nothing() {
 fn a_job_that_waits_for_a_full_pool_says_so() {
     let grid = Grid::start(Options { workers: 0, cpus: 1, ..Options::default() });
     grid.shell("millgrid pool create cpu --max 1 --cpus 1 --boot 10s").ok();
-    grid.wait_for_state(grid.submit(&["--", "sleep", "600"]), "running", SOON * 2);
+    grid.wait_for_state(grid.submit(&["--", "sleep", "600"]), "running", SHORT_TIMEOUT * 2);
     let id = grid.submit(&["--", "true"]).to_string();
-    until("the pool is the reason", SOON, || {
+    until("the pool is the reason", SHORT_TIMEOUT, || {
         grid.millgrid(["explain", &id, "-o", "json"]).ok().stdout.contains("pool_at_max")
     });
 }
@@ -58,7 +60,7 @@ fn a_pool_starts_all_machines_of_a_multi_node_job() {
     grid.shell("millgrid pool create cpu --max 3 --cpus 1 --boot 10s").ok();
     grid.shell("millgrid submit --nodes 4 -- true").complains(&["4 nodes", "pool set cpu --max 4"]);
     let id = grid.submit(&["--nodes", "2", "--", "true"]);
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     let mut workers: Vec<String> = grid.tasks(id).iter().map(|task| text(task, "worker").to_owned()).collect();
     workers.sort();
     assert_eq!(workers, ["cpu-1", "cpu-2"]);

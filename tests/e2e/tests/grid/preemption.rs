@@ -2,7 +2,7 @@
 
 use e2e::{CommandLine, Grid, Options, text, until, whole};
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 #[test]
 fn an_evicted_and_requeued_task_resumes_from_its_checkpoint_and_publishes_once() {
@@ -16,20 +16,20 @@ fn an_evicted_and_requeued_task_resumes_from_its_checkpoint_and_publishes_once()
     let options = ["--queue", "night", "--retries", "0", "--checkpoint", "ckpt", "--out", "out=s3://dev/evicted/"];
     let id = grid.submit_shell(&options, script);
     let victim = id.to_string();
-    until("it has begun", SOON, || grid.logs(id) == "begun-1\n");
+    until("it has begun", SHORT_TIMEOUT, || grid.logs(id) == "begun-1\n");
 
     let urgent = grid.submit_shell(&["--queue", "urgent"], "true");
     let explained = grid.millgrid(["explain", &urgent.to_string()]).ok().stdout;
     assert!(explained.contains("preempting") && explained.contains("protected for another"), "{explained}");
     // The protection now ends without any further entry, so the leader has to wake up for it.
     grid.millgrid(["queue", "set", "night", "--min-run", "3s"]).ok();
-    grid.succeeds(urgent, SOON);
-    until("it has begun again", SOON, || grid.logs(id) == "begun-2\n");
+    grid.succeeds(urgent, SHORT_TIMEOUT);
+    until("it has begun again", SHORT_TIMEOUT, || grid.logs(id) == "begun-2\n");
     assert_eq!(grid.get("evicted/out"), None);
     assert_eq!(whole(&grid.millgrid(["explain", &victim, "-o", "json"]).ok().json(), "evicted_for"), urgent);
 
     grid.millgrid(["job", "requeue", &victim]).ok();
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     assert_eq!(grid.get("evicted/out").as_deref(), Some("stopped-1\nstopped-2\n"));
     let attempts = &grid.task(id)["attempt_list"];
     assert_eq!([0, 1].map(|at| text(&attempts[at], "cause")), ["preempted"; 2]);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use e2e::{CommandLine, Grid, Options, check_fields, text, until, whole};
 use serde_json::Value;
 
-use crate::{SOON, access::User};
+use crate::{SHORT_TIMEOUT, access::User};
 
 /// The most tasks that ran at once, by a file in which each has written `+` at its start and `-` at its end.
 #[track_caller]
@@ -59,7 +59,7 @@ fn a_paused_queue_takes_jobs_and_starts_none() {
     assert_eq!(text(&grid.job(id), "state"), "queued");
     assert_eq!(grid.reasons(id), ["queue_paused"]);
     grid.millgrid(["queue", "resume", "paused"]).ok();
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
 }
 
 #[test]
@@ -69,10 +69,10 @@ fn a_draining_queue_runs_what_it_has_and_takes_nothing() {
     let id = grid.submit(&["--queue", "drained", "--array", "0-9", "--", "sleep", "0.1"]);
     grid.millgrid(["queue", "drain", "drained"]).ok();
     grid.millgrid(["submit", "--queue", "drained", "--", "true"]).exits(6).complains(&["drained", "resume"]);
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     grid.millgrid(["queue", "resume", "drained"]).ok();
     let id = grid.submit(&["--queue", "drained", "--", "true"]);
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn limits_bound_what_a_queue_runs_and_holds() {
     let most_with = |options: &[&str]| {
         std::fs::write(grid.file("bound"), "").unwrap();
         let id = grid.submit_shell(&[&["--queue", "bound", "--array", "0-11"], options].concat(), &script);
-        grid.wait_for_end(id, SOON);
+        grid.wait_for_end(id, SHORT_TIMEOUT);
         most_at_once(&grid, "bound")
     };
     assert_eq!(most_with(&[]), 2);
@@ -94,7 +94,7 @@ fn limits_bound_what_a_queue_runs_and_holds() {
     grid.millgrid(full).exits(5).complains(&["bound", "--max-queued"]);
     // Explain says which limit it is.
     let first = grid.submit(&["--queue", "bound", "--cpus", "1.5", "--", "sleep", "600"]);
-    until("it runs", SOON, || text(&grid.job(first), "state") == "running");
+    until("it runs", SHORT_TIMEOUT, || text(&grid.job(first), "state") == "running");
     let second = grid.submit(&["--queue", "bound", "--", "true"]);
     assert_eq!(grid.reasons(second), ["queue_limit"]);
     assert_eq!(whole(&grid.json(&["queue", "show", "bound"]), "running"), 1);
@@ -117,7 +117,7 @@ fn a_job_moves_forward_in_its_queue() {
     assert_eq!(place(jobs[0]), (2.into(), jobs[2].into()));
     grid.millgrid(["queue", "resume", "moved"]).ok();
     for id in jobs {
-        grid.succeeds(id, SOON);
+        grid.succeeds(id, SHORT_TIMEOUT);
     }
 }
 
@@ -128,7 +128,7 @@ fn an_owner_has_a_quota_and_others_pass_by() {
     grid.millgrid(["queue", "quota", "default", "--max-running", "2", "--max-queued", "9"]).ok();
     grid.millgrid(["queue", "quota", "default", "eve", "--max-cpus", "none", "-o", "json"]).ok();
     let mine = grid.submit(&["--array", "0-5", "--", "sleep", "600"]);
-    until("two run", SOON, || whole(&grid.job(mine)["tasks"], "running") == 2);
+    until("two run", SHORT_TIMEOUT, || whole(&grid.job(mine)["tasks"], "running") == 2);
     assert_eq!(grid.reasons(mine), ["quota"]);
     grid.millgrid(["submit", "--array", "0-5", "--", "true"]).exits(5).complains(&["4 of 9", "queue show"]);
     // Another owner's job starts at once, and that owner sees only their own usage.
@@ -141,7 +141,7 @@ fn an_owner_has_a_quota_and_others_pass_by() {
     assert!(table.contains("2 of 2") && table.contains("4 of 9") && table.contains("eve"), "{table}");
     other.millgrid(&["queue", "quota", "default", "ann", "--max-running", "none"]).exits(4);
     grid.millgrid(["queue", "quota", "default", "--max-running", "none"]).ok();
-    until("all that fit run", SOON, || whole(&grid.job(mine)["tasks"], "running") == 4);
+    until("all that fit run", SHORT_TIMEOUT, || whole(&grid.job(mine)["tasks"], "running") == 4);
     grid.millgrid(["cancel", &mine.to_string()]).ok();
     // Submits above the rate limit are delayed, not refused.
     grid.millgrid(["queue", "quota", "default", "--max-submits", "2"]).ok();

@@ -5,7 +5,7 @@ use std::fs;
 
 use e2e::{CommandLine, Grid, Options, Test, eventually, text, until};
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 /// Submits a job that copies an input to an output once the file `go` is there; also returns the worker that takes it.
 fn submit(grid: &Test) -> (u64, &'static str) {
@@ -19,7 +19,7 @@ fn submit(grid: &Test) -> (u64, &'static str) {
     );
     let id = grid.submit_shell(&["--in", "s3://dev/in", "--out", "out=s3://dev/copied/"], &script);
     let has_it = |name: &&str| grid.state().join(name).join(format!("tasks/{id}.0.1")).is_dir();
-    (id, eventually("a worker takes the task", SOON, || ["worker-1", "worker-2"].into_iter().find(has_it)))
+    (id, eventually("a worker takes the task", SHORT_TIMEOUT, || ["worker-1", "worker-2"].into_iter().find(has_it)))
 }
 
 fn start() -> Test {
@@ -29,20 +29,22 @@ fn start() -> Test {
 /// Returns when the task's program has written its output, which can't be uploaded.
 fn hold_in_upload(grid: &Test) -> (u64, &'static str) {
     let taken = submit(grid);
-    grid.wait_for_lines("began", 1, SOON);
+    grid.wait_for_lines("began", 1, SHORT_TIMEOUT);
     grid.dev("pause", &["s3"]).ok();
     fs::write(grid.file("go"), "").unwrap();
-    grid.wait_for_lines("ended", 1, SOON);
+    grid.wait_for_lines("ended", 1, SHORT_TIMEOUT);
     taken
 }
 
 fn finish(grid: &Test, id: u64) {
     grid.dev("resume", &["s3"]).ok();
-    grid.succeeds(id, SOON * 2);
+    grid.succeeds(id, SHORT_TIMEOUT * 2);
 }
 
 fn wait_until_handed_on(grid: &Test, id: u64, from: &str) {
-    until("another worker has the task", SOON * 2, || grid.task(id)["worker"].as_str().is_some_and(|now| now != from));
+    until("another worker has the task", SHORT_TIMEOUT * 2, || {
+        grid.task(id)["worker"].as_str().is_some_and(|now| now != from)
+    });
 }
 
 #[test]
@@ -72,10 +74,10 @@ fn a_long_notice_holds_the_machine_until_its_outputs_are_published() {
     let grid = start();
     let (id, worker) = hold_in_upload(&grid);
     grid.dev("spot", &[worker, "--notice", "1h"]).ok();
-    until("the worker drains", SOON, || text(&grid.worker(worker), "state").starts_with("drain"));
+    until("the worker drains", SHORT_TIMEOUT, || text(&grid.worker(worker), "state").starts_with("drain"));
     let done = grid.state().join(worker).join("spot-notice.done");
     assert!(!done.exists());
     finish(&grid, id);
-    until("the machine may go", SOON, || done.exists());
+    until("the machine may go", SHORT_TIMEOUT, || done.exists());
     assert_eq!(grid.get("copied/out").as_deref(), Some("data 1\n"));
 }

@@ -8,10 +8,10 @@ use std::{
     process::Command,
 };
 
-use e2e::{Cluster, CommandLine, Grid, Hosting, Test, bare, text, until, whole};
+use e2e::{Cluster, CommandLine, Grid, NetworkMode, Test, bare, text, until, whole};
 use serde_json::Value;
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 #[test]
 fn programs_and_listings_show_version_and_commit() {
@@ -60,7 +60,7 @@ fn the_data_of_rules_8_opens_with_its_multi_node_jobs_evictions_schedules_archiv
 
 /// Checks what all fixtures have. Returns the running cluster, the grid that provides its S3, and `expected.json`.
 fn check_fixture(commit: &str) -> (Cluster, Test, Value) {
-    let mut cluster = Cluster::prepare(Hosting::Loopback);
+    let mut cluster = Cluster::prepare(NetworkMode::Loopback);
     let expected = unpack(commit, &cluster);
     // The logs of finished tasks are on S3.
     let s3 = Grid::shared();
@@ -81,9 +81,11 @@ fn check_fixture(commit: &str) -> (Cluster, Test, Value) {
     cluster.set("c1", "MILLGRID_COORDINATOR_SNAPSHOT_COMMANDS", "1");
     cluster.start_one("c1");
     cluster.leader();
-    until("the rules are raised", SOON, || whole(&cluster.json(&["cluster", "history"]), "rules_version") >= 9);
+    until("the rules are raised", SHORT_TIMEOUT, || {
+        whole(&cluster.json(&["cluster", "history"]), "rules_version") >= 9
+    });
     let before = snapshots(&cluster);
-    until("there is a new snapshot", SOON, || {
+    until("there is a new snapshot", SHORT_TIMEOUT, || {
         cluster.millgrid(["license", "set", "solver", "--total", "2"]).ok();
         snapshots(&cluster) != before
     });
@@ -136,7 +138,7 @@ fn snapshots(cluster: &Cluster) -> Vec<PathBuf> {
 
 /// Waits for a job's success, and returns the lines that its tasks wrote.
 fn output(cluster: &Cluster, job: u64) -> Vec<String> {
-    let shown = cluster.succeeds(job, SOON);
+    let shown = cluster.succeeds(job, SHORT_TIMEOUT);
     let tasks = list(&shown["task_list"]);
     let log = |task: &Value| {
         let name = if tasks.len() > 1 { format!("{job}.{}", task["index"]) } else { job.to_string() };

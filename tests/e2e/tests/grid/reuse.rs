@@ -5,11 +5,13 @@ use std::fs;
 use e2e::{CommandLine, Grid, Options, Test, until};
 use serde_json::{Value, json};
 
-use crate::{EXPIRY, SOON, access::User};
+use crate::{EXPIRY, SHORT_TIMEOUT, access::User};
 
 fn start() -> Test {
     let grid = Grid::start(Options::default());
-    until("the rules know reuse", SOON, || grid.json(&["cluster", "history"])["rules_version"].as_u64() >= Some(7));
+    until("the rules know reuse", SHORT_TIMEOUT, || {
+        grid.json(&["cluster", "history"])["rules_version"].as_u64() >= Some(7)
+    });
     grid
 }
 
@@ -55,7 +57,7 @@ fn a_task_is_reused_until_its_inputs_or_its_outputs_change() {
     // The retried job finds other inputs than before, runs, and no longer counts as reused.
     grid.put("in/a", "4");
     grid.millgrid(["retry", "2.0"]).ok();
-    assert_eq!(grid.wait_for_end(2, SOON)["reused"], Value::Null);
+    assert_eq!(grid.wait_for_end(2, SHORT_TIMEOUT)["reused"], Value::Null);
     assert_eq!(grid.get("o/out").as_deref(), Some("43"));
 }
 

@@ -10,23 +10,23 @@ use serde_json::Value;
 use tokio_stream::StreamExt;
 use tonic::{Code, Response, Status};
 
-use crate::{SOON, access::User};
+use crate::{SHORT_TIMEOUT, access::User};
 
 const TABLE: &str = include_str!("../../../../coordinator/core/src/auth/authorization/audiences.txt");
 /// The queues of the table's three jobs.
 const QUEUES: [&str; 3] = ["gpu", "gpu", "cpu"];
 
 /// The ways that are tried, each with the row that it has to follow.
-const WAYS: [(Way, &str); 5] = [
-    (Way::Read, "Viewers"),
-    (Way::Write, "Owners"),
-    (Way::Batch, "Submitters"),
-    (Way::Stream, "Submitters"),
-    (Way::Labels, "Viewers"),
+const ACCESS_PATHS: [(AccessPath, &str); 5] = [
+    (AccessPath::Read, "Viewers"),
+    (AccessPath::Write, "Owners"),
+    (AccessPath::Batch, "Submitters"),
+    (AccessPath::Stream, "Submitters"),
+    (AccessPath::Labels, "Viewers"),
 ];
 
 #[derive(Debug, Clone, Copy)]
-enum Way {
+enum AccessPath {
     Read,
     Write,
     Batch,
@@ -54,7 +54,7 @@ fn the_table_holds_through_relays_in_batches_in_streams_and_for_watches_of_label
         // Two of the three coordinators relay.
         for endpoint in grid.variable("MILLGRID_ENDPOINT").split(',') {
             let (raw, admin) = (bob.connect(endpoint), ada.connect(endpoint));
-            for ((way, audience), job) in WAYS.into_iter().flat_map(|way| [1, 2, 3].map(|job| (way, job))) {
+            for ((way, audience), job) in ACCESS_PATHS.into_iter().flat_map(|way| [1, 2, 3].map(|job| (way, job))) {
                 let stream_id = format!("{column}-{}-{job}", endpoint.rsplit(':').next().unwrap());
                 let allowed = match runtime.block_on(raw.call(|channel| attempt(channel, &admin, way, job, &stream_id)))
                 {
@@ -73,7 +73,7 @@ fn the_table_holds_through_relays_in_batches_in_streams_and_for_watches_of_label
 async fn attempt(
     channel: Channel,
     admin: &client::Grid,
-    way: Way,
+    way: AccessPath,
     job_id: u64,
     stream_id: &str,
 ) -> Result<Response<bool>, Status> {
@@ -82,10 +82,10 @@ async fn attempt(
         |queue: &str| JobSpec { queue: queue.to_owned(), command: vec!["true".to_owned()], ..JobSpec::default() };
     let specs = vec![spec("gpu"), spec(QUEUES[job_id as usize - 1])];
     let allowed = match way {
-        Way::Read => jobs.get_job(GetJobRequest { job_id, last: false }).await.map(|_| true)?,
-        Way::Write => jobs.hold_job(HoldJobRequest { job_id, ..Default::default() }).await.map(|_| true)?,
-        Way::Batch => jobs.submit_jobs(SubmitJobsRequest { specs, ..Default::default() }).await.map(|_| true)?,
-        Way::Stream => {
+        AccessPath::Read => jobs.get_job(GetJobRequest { job_id, last: false }).await.map(|_| true)?,
+        AccessPath::Write => jobs.hold_job(HoldJobRequest { job_id, ..Default::default() }).await.map(|_| true)?,
+        AccessPath::Batch => jobs.submit_jobs(SubmitJobsRequest { specs, ..Default::default() }).await.map(|_| true)?,
+        AccessPath::Stream => {
             let first =
                 StreamJobsRequest { stream_id: stream_id.to_owned(), first_sequence: 1, specs, ..Default::default() };
             let mut answers =
@@ -97,7 +97,7 @@ async fn attempt(
                 }
             }
         }
-        Way::Labels => {
+        AccessPath::Labels => {
             let labels = [("team".to_owned(), "a".to_owned())].into();
             let mut news = jobs.watch_jobs(WatchJobsRequest { labels, ..Default::default() }).await?.into_inner();
             assert!(news.message().await?.unwrap().reset);
@@ -136,7 +136,7 @@ fn the_audit_log_has_what_was_accepted_and_what_was_refused_and_no_secret() {
     bob.millgrid(&["cluster", "backup", "now"]).ok();
 
     let audit = ["cluster", "audit", "--owner", "bob", "--since", "1h", "-o", "jsonl"];
-    let all = eventually("the last line is written", SOON, || {
+    let all = eventually("the last line is written", SHORT_TIMEOUT, || {
         Some(grid.millgrid(audit).ok().stdout).filter(|all| all.contains("CreateBackup"))
     });
     let lines: Vec<Value> = all.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
@@ -152,7 +152,7 @@ fn the_audit_log_has_what_was_accepted_and_what_was_refused_and_no_secret() {
         let found = lines.iter().filter(|line| line[field] == value && line["outcome"] == outcome);
         assert!(found.count() >= least, "{value} {outcome}: {all}");
     }
-    let stored = eventually("the lines are on S3", SOON, || {
+    let stored = eventually("the lines are on S3", SHORT_TIMEOUT, || {
         grid.millgrid(["cluster", "backup", "now"]);
         let read = format!("find {} -type f -exec cat {{}} +", grid.object(".millgrid/audit").display());
         Some(grid.shell(&read).stdout).filter(|stored| stored.contains("\"second\""))

@@ -15,7 +15,7 @@ use std::{
 
 use e2e::{CommandLine, Grid, Options, Running, Test, bare_millgrid, processes_of, until};
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 /// The first user that a task can have.
 const FIRST_USER: u32 = 2_001_000_000;
@@ -28,7 +28,7 @@ pub fn logs(grid: &Test, id: u64) -> String {
 
 #[track_caller]
 fn succeeds(grid: &Test, id: u64) -> String {
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     logs(grid, id)
 }
 
@@ -38,7 +38,7 @@ fn succeeds(grid: &Test, id: u64) -> String {
 fn start_waiting(grid: &Test, options: &[&str], first: &str, state: &Path) -> (u64, PathBuf) {
     let script = format!("set -e; {first}; echo mine > secret; id -u; until [ -e go ]; do sleep 0.05; done");
     let id = grid.submit_shell(&[&["--cpus", "0.5"], options].concat(), &script);
-    until("it waits", SOON, || logs(grid, id).ends_with('\n'));
+    until("it waits", SHORT_TIMEOUT, || logs(grid, id).ends_with('\n'));
     (id, state.join(format!("tasks/{id}.0.1")))
 }
 

@@ -3,7 +3,7 @@
 use e2e::{CommandLine, EventBridge, Grid, Options, eventually, text, until, whole};
 use serde_json::json;
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 const FLOW: &str = r#"
 [[job]]
@@ -29,7 +29,7 @@ fn a_scheduled_flow_runs_on_demand_and_as_a_backfill() {
 
     assert_eq!(grid.shell("millgrid schedule run leap").ok().stdout, "1\n2\n");
     grid.shell("millgrid schedule backfill leap --from 2019-01-01 --to 2025-01-01").ok();
-    let runs = eventually("the backfill is done", SOON, || {
+    let runs = eventually("the backfill is done", SHORT_TIMEOUT, || {
         let runs = grid.json(&["schedule", "show", "leap"])["runs"].clone();
         (runs[0]["job_id"] == 5 && runs[0]["state"] == "succeeded").then_some(runs)
     });
@@ -58,14 +58,14 @@ fn a_slot_without_a_run_is_an_event() {
     let keys = format!("event_bus = '{}'\nevent_endpoint = '{}'\n", EventBridge::BUS, service.url());
     grid.reconfigure(|lines| format!("{keys}{lines}"));
     grid.submit(&["--wait", "--", "true"]);
-    until("events are sent", SOON, || !service.received().events.is_empty());
+    until("events are sent", SHORT_TIMEOUT, || !service.received().events.is_empty());
     grid.shell("millgrid schedule set stuck --cron '0 0 29 2 *' --overlap queue --hold -- true").ok();
     assert_eq!(grid.shell("millgrid schedule run stuck && millgrid schedule run stuck").ok().stdout, "2\n");
     // Only one run waits.
     grid.shell("millgrid schedule run stuck").exits(6).complains(&["can't start a run"]);
     grid.shell("millgrid schedule pause stuck").ok();
     let find = || service.received().events.iter().find(|event| event["schedule"] == "stuck").cloned();
-    assert_eq!(text(&eventually("the dropped slot is sent", SOON, find), "reason"), "paused");
+    assert_eq!(text(&eventually("the dropped slot is sent", SHORT_TIMEOUT, find), "reason"), "paused");
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn a_delayed_job_waits_for_its_time() {
     let grid = Grid::shared();
     let later = grid.submit(&["--at", "+1h", "--", "true"]);
     let soon = grid.shell("millgrid submit --at +2s -o json -- true").ok().json();
-    let ended = grid.succeeds(whole(&soon, "id"), SOON);
+    let ended = grid.succeeds(whole(&soon, "id"), SHORT_TIMEOUT);
     assert!(text(&ended, "start_time")[..19] >= text(&soon, "not_before")[..19], "{soon} {ended}");
     assert_eq!(grid.reasons(later)[0], "not_before");
     grid.millgrid(["cancel", &later.to_string()]).ok();

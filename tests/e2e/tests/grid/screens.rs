@@ -7,7 +7,7 @@ use std::{fs, path::Path};
 
 use e2e::{CommandLine, Grid, Options, skip, until};
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 const SCRIPT: &str = r#"echo "reading sample $MILLGRID_TASK_INDEX"
 case $MILLGRID_TASK_INDEX.$MILLGRID_ATTEMPT in
@@ -34,7 +34,7 @@ impl Terminal<'_> {
     fn press(&self, keys: &str, ready: impl Fn(&str) -> bool) -> String {
         self.tmux(&format!("send-keys {keys}"));
         let mut last = String::new();
-        until(&format!("the screen after {keys}"), SOON, || {
+        until(&format!("the screen after {keys}"), SHORT_TIMEOUT, || {
             let before = std::mem::replace(&mut last, self.tmux("capture-pane -p").trim_end().to_owned());
             before == last && ready(&last)
         });

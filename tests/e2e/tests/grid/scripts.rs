@@ -4,7 +4,7 @@ use std::{fs, io::Write, process::Stdio};
 
 use e2e::{CommandLine, Grid, Running, Test};
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 /// Writes a script into the test's folder, and runs it.
 #[track_caller]
@@ -48,7 +48,7 @@ fn a_script_of_slurm_is_the_array_that_it_was() {
     let output = grid.millgrid(["submit", grid.file("fit.sh").to_str().unwrap()]).ok();
     assert!(output.stderr.contains("--partition=long` is ignored"), "{}", output.stderr);
     let id = output.id();
-    let job = grid.wait_for_end(id, SOON);
+    let job = grid.wait_for_end(id, SHORT_TIMEOUT);
     assert_eq!((job["name"].as_str(), job["task_count"].as_u64()), (Some("fit"), Some(3)));
     let logs = grid.logs(id);
     for index in [1, 3, 5] {

@@ -12,7 +12,7 @@ use e2e::{CommandLine, Grid, Options, Test, until};
 use proto::v1::{Archive, ArchiveFormat, JobSpec, SubmitJobRequest, UploadArchiveRequest};
 
 use crate::{
-    SOON,
+    SHORT_TIMEOUT,
     access::User,
     images::making::{Layout, PROGRAMS},
 };
@@ -94,14 +94,14 @@ fn archives_stay_while_a_job_needs_them_and_count_against_a_quota() {
     }
     // A coordinator sweeps soon after it has started to lead.
     grid.reconfigure(|config| format!("archive_quota_gib = 0\n{config}"));
-    until("the unused archive has expired", SOON, || !unused.exists());
+    until("the unused archive has expired", SHORT_TIMEOUT, || !unused.exists());
     assert!(kept.exists() && fresh.exists());
     for plan in [&["--plan"][..], &[]] {
         let submit = grid.millgrid([&["submit", "--ship", "new"], plan, &["--", "true"]].concat());
         assert!(submit.code != 0 && submit.stderr.contains("archive_quota_gib"), "{}", submit.stderr);
     }
     grid.millgrid(["job", "release", &held.to_string()]).ok();
-    grid.succeeds(held, SOON);
+    grid.succeeds(held, SHORT_TIMEOUT);
     assert_eq!(grid.logs(held), "kept\n");
 }
 
@@ -135,7 +135,7 @@ async fn an_archive_belongs_to_its_owner_and_is_checked_by_length_and_hash() {
     let submit = SubmitJobRequest { spec: Some(spec.into()), request_id: String::new() };
     assert_eq!(bob.jobs().submit(submit.clone()).await.unwrap_err().reason(), "BLOB_NOT_FOUND");
     let job = ann.jobs().submit(submit).await.unwrap().id;
-    grid.fails(job, "stage_in", SOON);
+    grid.fails(job, "stage_in", SHORT_TIMEOUT);
     assert!(grid.millgrid(["explain", &job.to_string()]).ok().stdout.contains("doesn't match its hash"));
 }
 

@@ -4,17 +4,17 @@ use std::{fs, process::Command};
 
 use e2e::{CommandLine, Grid, Options, Running, text, until};
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 #[test]
 fn an_object_is_there_when_the_task_starts() {
     let grid = Grid::shared();
     grid.put("in/words.txt", "one two three\n");
     let id = grid.submit(&["--in", "s3://dev/in/words.txt", "--", "cat", "words.txt"]);
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     assert_eq!(grid.logs(id), "one two three\n");
     let id = grid.submit(&["--in", "s3://dev/in/words.txt:deep/er/name", "--", "cat", "deep/er/name"]);
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     assert_eq!(grid.logs(id), "one two three\n");
 }
 
@@ -25,7 +25,7 @@ fn a_prefix_is_a_folder() {
         grid.put(&format!("folder/{name}"), name);
     }
     let id = grid.submit_shell(&["--in", "s3://dev/folder/:got"], "cd got && find . -type f | sort");
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     assert_eq!(grid.logs(id), "./a.txt\n./b.txt\n./below/c.txt\n");
 }
 
@@ -35,7 +35,7 @@ fn a_local_file_travels_along() {
     fs::write(grid.file("local.txt"), "from here").unwrap();
     let id = grid.submit(&["--in", "local.txt:there.txt", "--", "cat", "there.txt"]);
     fs::remove_file(grid.file("local.txt")).unwrap();
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     assert_eq!(grid.logs(id), "from here");
 }
 
@@ -46,7 +46,7 @@ fn a_large_object_arrives_whole() {
     grid.put("in/large.bin", &content);
     let out = "copy.bin=s3://dev/large-out/";
     let id = grid.submit_shell(&["--in", "s3://dev/in/large.bin", "--out", out], "cp large.bin copy.bin");
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     assert!(fs::read(grid.object("large-out/copy.bin")).unwrap() == content, "the content differs");
 }
 
@@ -59,7 +59,7 @@ fn each_task_of_an_array_stages_its_own() {
     let out = "count=s3://dev/each-out/{job}/{index}/";
     let options = ["--array", "0-5", "--in", "s3://dev/each/{index}.txt:in.txt", "--out", out];
     let id = grid.submit_shell(&options, "wc -w < in.txt > count");
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     for index in 0..6 {
         let count = grid.get(&format!("each-out/{id}/{index}/count"));
         assert_eq!(count.map(|text| text.trim().to_owned()), Some((index + 1).to_string()));
@@ -71,7 +71,7 @@ fn the_literal_folder_of_a_glob_is_dropped() {
     let grid = Grid::shared();
     let script = "mkdir -p res/deep; echo 1 > res/a.bam; echo 2 > res/b.bam; echo 3 > res/c.txt";
     let id = grid.submit_shell(&["--out", "res/*.bam=s3://dev/globs/{job}/"], script);
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     assert_eq!(grid.get(&format!("globs/{id}/a.bam")).as_deref(), Some("1\n"));
     assert_eq!(grid.get(&format!("globs/{id}/b.bam")).as_deref(), Some("2\n"));
     assert_eq!(fs::read_dir(grid.object(&format!("globs/{id}"))).unwrap().count(), 2);
@@ -86,7 +86,7 @@ fn outputs_of_one_job_are_inputs_of_another() {
     let first = grid.submit_shell(&options, "echo {index} > part-{index}");
     let input = format!("job:{first}.2/part-2:two.txt");
     let second = grid.submit(&["--after", &first.to_string(), "--in", &input, "--", "cat", "two.txt"]);
-    grid.succeeds(second, SOON);
+    grid.succeeds(second, SHORT_TIMEOUT);
     assert_eq!(grid.logs(second), "2\n");
 }
 
@@ -97,13 +97,13 @@ fn outputs_appear_after_success_and_never_after_failure() {
     let out = "result=s3://dev/visible/{job}/";
     let script = format!("echo done > result; echo ready; until test -e {gate}; do sleep 0.05; done");
     let id = grid.submit_shell(&["--out", out], &script);
-    until("the task has written its result", SOON, || grid.logs(id) == "ready\n");
+    until("the task has written its result", SHORT_TIMEOUT, || grid.logs(id) == "ready\n");
     assert_eq!(grid.get(&format!("visible/{id}/result")), None);
     fs::write(&gate, "").unwrap();
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     assert_eq!(grid.get(&format!("visible/{id}/result")).as_deref(), Some("done\n"));
     let id = grid.submit_shell(&["--out", out], "echo done > result; exit 1");
-    grid.fails(id, "exit_code", SOON);
+    grid.fails(id, "exit_code", SHORT_TIMEOUT);
     assert_eq!(grid.get(&format!("visible/{id}/result")), None);
 }
 
@@ -112,7 +112,7 @@ fn only_the_outputs_of_the_attempt_that_counted_appear() {
     let grid = Grid::shared();
     let out = "attempt-*=s3://dev/attempts/{job}/";
     let id = grid.submit_shell(&["--retries", "1", "--out", out], "touch attempt-{attempt}; test {attempt} = 2");
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     assert_eq!(grid.get(&format!("attempts/{id}/attempt-1")), None);
     assert!(grid.get(&format!("attempts/{id}/attempt-2")).is_some());
 }
@@ -121,7 +121,7 @@ fn only_the_outputs_of_the_attempt_that_counted_appear() {
 fn a_missing_input_fails_its_task_and_names_the_key() {
     let grid = Grid::shared();
     let id = grid.submit(&["--in", "s3://dev/in/never-was.txt", "--", "true"]);
-    grid.fails(id, "stage_in", SOON);
+    grid.fails(id, "stage_in", SHORT_TIMEOUT);
     let shown = grid.millgrid(["show", &id.to_string()]).ok().stdout;
     let explained = grid.millgrid(["explain", &id.to_string()]).ok().stdout;
     assert!(shown.contains("in/never-was.txt") || explained.contains("in/never-was.txt"), "{shown}\n{explained}");
@@ -131,11 +131,11 @@ fn a_missing_input_fails_its_task_and_names_the_key() {
 fn a_glob_without_a_match_fails_unless_it_is_optional() {
     let grid = Grid::shared();
     let id = grid.submit(&["--out", "*.none=s3://dev/none/", "--", "true"]);
-    grid.fails(id, "stage_out", SOON);
+    grid.fails(id, "stage_out", SHORT_TIMEOUT);
     let explained = grid.millgrid(["explain", &id.to_string()]).ok().stdout;
     assert!(explained.contains("*.none"), "{explained}");
     let id = grid.submit(&["--out", "*.none=s3://dev/none/", "--out-optional", "--", "true"]);
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
 }
 
 #[test]
@@ -144,7 +144,7 @@ fn a_link_out_of_the_tasks_folder_is_not_published() {
     fs::write(grid.file("outside.txt"), "not yours").unwrap();
     let link = format!("ln -s {} linked.txt", grid.file("outside.txt").display());
     let id = grid.submit_shell(&["--out", "linked.txt=s3://dev/linked/"], &link);
-    grid.wait_for_end(id, SOON);
+    grid.wait_for_end(id, SHORT_TIMEOUT);
     assert_eq!(grid.get("linked/linked.txt"), None);
 }
 
@@ -155,7 +155,7 @@ fn many_outputs_are_listed_and_taken_as_inputs_like_few() {
     let script = "mkdir -p some/folder; for n in $(seq 1 100); do echo $MILLGRID_TASK_INDEX $n > \
                   some/folder/a-file-with-quite-a-long-name-$n; done; echo first > some/file";
     let first = grid.submit_shell(&["--array", "0-1", "--out", "**=s3://dev/many/{index}/"], script);
-    grid.succeeds(first, SOON);
+    grid.succeeds(first, SHORT_TIMEOUT);
     let listed = grid.json(&["job", "outputs", &first.to_string()]);
     let listed = listed.as_array().unwrap().clone();
     assert_eq!(listed.len(), 202, "{listed:?}");
@@ -168,12 +168,12 @@ fn many_outputs_are_listed_and_taken_as_inputs_like_few() {
     let (file, folder) = (format!("job:{first}.1/some/file:one"), format!("job:{first}.1/some/folder/:all"));
     let script = "cat one; ls all | wc -l; cat all/a-file-with-quite-a-long-name-77";
     let second = grid.submit_shell(&["--in", &file, "--in", &folder], script);
-    grid.succeeds(second, SOON);
+    grid.succeeds(second, SHORT_TIMEOUT);
     assert_eq!(grid.logs(second), "first\n100\n1 77\n");
     // An object that was overwritten since is no longer the job's output.
     grid.put("many/1/some/file", "second, and longer\n");
     let third = grid.submit(&["--in", &file, "--", "cat", "one"]);
-    grid.fails(third, "stage_in", SOON);
+    grid.fails(third, "stage_in", SHORT_TIMEOUT);
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn a_line_in_a_glob_is_a_name_and_no_pattern() {
     let list = grid.file("names.txt").display().to_string();
     let options = ["--each-line", &list, "--out", "{line}.txt=s3://dev/names/{job}/{index}/"];
     let id = grid.submit(&[&options[..], &["--", "touch", "{line}.txt", "s1.txt", "other.txt"]].concat());
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     let names = |index: u32| {
         let files = fs::read_dir(grid.object(&format!("names/{id}/{index}"))).unwrap().flatten();
         files.map(|file| file.file_name().into_string().unwrap()).collect::<Vec<_>>()
@@ -205,18 +205,18 @@ fn a_file_from_a_listed_server_is_resumed_checked_and_cached() {
     let mut restart = grid.bare_command();
     restart.args(["dev", "restart", "worker-1", "--state"]).arg(grid.state());
     Running::start(restart.env("SSL_CERT_FILE", grid.file("web.pem"))).output().ok();
-    grid.wait_for_lines("port", 1, SOON);
+    grid.wait_for_lines("port", 1, SHORT_TIMEOUT);
     let port = grid.lines("port").remove(0);
     let submit = |host: &str, sum: &str| {
         grid.submit_shell(&["--in", &format!("https://{host}:{port}/file#sha256={sum}:copy")], "grep -x abcdef copy")
     };
 
     let (right, wrong) = ("bef57ec7f53a6d40beb640a780a639c83bc29ac8a9816f1fc6c5c6dcd93c4721", "0".repeat(64));
-    grid.succeeds(submit("127.0.0.1", right), SOON);
+    grid.succeeds(submit("127.0.0.1", right), SHORT_TIMEOUT);
     for (id, why) in [(submit("127.0.0.1", &wrong), "its sha256 is"), (submit("127.0.0.2", right), "public internet")] {
-        grid.fails(id, "stage_in", SOON);
+        grid.fails(id, "stage_in", SHORT_TIMEOUT);
         grid.millgrid(["wait", &id.to_string()]).complains(&[why]);
     }
     drop(server);
-    grid.succeeds(submit("127.0.0.1", right), SOON);
+    grid.succeeds(submit("127.0.0.1", right), SHORT_TIMEOUT);
 }

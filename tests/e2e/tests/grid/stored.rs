@@ -4,12 +4,14 @@ use std::fs;
 
 use e2e::{CommandLine, Grid, Options, Test, until};
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 /// A grid of one worker that keeps log proofs: it begins with older rules for a moment.
 fn grid() -> Test {
     let grid = Grid::start(Options { workers: 1, ..Options::default() });
-    until("the newest rules hold", SOON, || grid.json(&["cluster", "history"])["rules_version"].as_u64() >= Some(3));
+    until("the newest rules hold", SHORT_TIMEOUT, || {
+        grid.json(&["cluster", "history"])["rules_version"].as_u64() >= Some(3)
+    });
     grid
 }
 
@@ -17,11 +19,11 @@ fn grid() -> Test {
 fn a_log_that_was_changed_on_s3_is_refused() {
     let grid = grid();
     let small = grid.submit(&["--", "echo", "what the task wrote"]);
-    grid.wait_for_end(small, SOON);
+    grid.wait_for_end(small, SHORT_TIMEOUT);
     // Three chunks.
     let large = grid.submit(&["--", "seq", "1000000", "1300000"]);
-    grid.wait_for_end(large, SOON);
-    until("both are stored", SOON, || {
+    grid.wait_for_end(large, SHORT_TIMEOUT);
+    until("both are stored", SHORT_TIMEOUT, || {
         !grid.stored("logs", "what the task wrote").is_empty() && !grid.stored("logs", "1299999").is_empty()
     });
     grid.dev("kill", &["worker-1"]).ok();
@@ -66,7 +68,7 @@ fn the_grids_own_objects_are_no_input_and_no_output() {
     fs::write(grid.file("folders.txt"), ".millgrid/logs/1/1\n").unwrap();
     let list = grid.file("folders.txt").display().to_string();
     let id = grid.submit(&["--each-line", &list, "--in", "s3://dev/{line}:log", "--", "cat", "log"]);
-    let job = grid.wait_for_end(id, SOON);
+    let job = grid.wait_for_end(id, SHORT_TIMEOUT);
     assert_eq!((&job["state"], &job["cause"]), (&"failed".into(), &"stage_in".into()), "{job}");
 }
 
@@ -75,11 +77,11 @@ fn trouble_with_s3_is_told() {
     let grid = grid();
     grid.put("in/x", "x");
     let ended = grid.submit(&["--", "echo", "a log"]);
-    grid.wait_for_end(ended, SOON);
-    until("it is stored", SOON, || !grid.stored("logs", "a log").is_empty());
+    grid.wait_for_end(ended, SHORT_TIMEOUT);
+    until("it is stored", SHORT_TIMEOUT, || !grid.stored("logs", "a log").is_empty());
     grid.dev("pause", &["s3"]).ok();
     let waits = grid.submit(&["--in", "s3://dev/in/x", "--", "cat", "x"]);
-    until("`explain` says what it waits for", SOON, || {
+    until("`explain` says what it waits for", SHORT_TIMEOUT, || {
         let said = grid.millgrid(["explain", &waits.to_string()]).ok().stdout;
         said.contains("fetches its inputs for")
     });
@@ -97,13 +99,13 @@ fn a_task_that_replaces_its_log_shows_nothing_and_stops_nothing() {
     let key = fs::read_to_string(&secret).unwrap().trim().to_owned();
     for trap in [format!("ln -s {} ../stdout", secret.display()), "mkfifo ../stdout".to_owned()] {
         let id = grid.submit_shell(&[], &format!("rm ../stdout && {trap}"));
-        let job = grid.wait_for_end(id, SOON);
+        let job = grid.wait_for_end(id, SHORT_TIMEOUT);
         assert_eq!(job["state"], "succeeded", "{trap}: {job}");
         let output = grid.millgrid(["logs", &id.to_string(), "--timeout", "5s"]);
         assert!(!output.stdout.contains(&key), "{trap}");
         // The worker goes on.
         let next = grid.submit(&["--", "echo", "next"]);
-        assert_eq!(grid.wait_for_end(next, SOON)["state"], "succeeded");
+        assert_eq!(grid.wait_for_end(next, SHORT_TIMEOUT)["state"], "succeeded");
         assert_eq!(grid.logs(next), "next\n");
     }
 }

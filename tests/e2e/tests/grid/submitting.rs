@@ -4,7 +4,7 @@ use std::{fs, os::unix::fs::PermissionsExt};
 
 use e2e::{CommandLine, Grid, Options, Test, text, until, whole};
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 fn output_of(grid: &Test, arguments: &[&str]) -> String {
     grid.millgrid([&["run"], arguments].concat()).ok().stdout
@@ -54,7 +54,7 @@ fn run_starts_in_the_callers_folder_and_submit_in_its_own() {
     assert_eq!(output_of(&grid, &["--", "pwd", "-P"]), format!("{work}\n"));
     assert_eq!(output_of(&grid, &["--chdir", "/", "--", "pwd", "-P"]), "/\n");
     let id = grid.submit(&["--", "pwd", "-P"]);
-    grid.wait_for_end(id, SOON);
+    grid.wait_for_end(id, SHORT_TIMEOUT);
     let place = grid.logs(id);
     assert!(
         place.trim() != work && place.contains(&*grid.state().canonicalize().unwrap().to_string_lossy()),
@@ -79,13 +79,13 @@ fn a_script_travels_with_its_options() {
     let id = grid.submit(&["script.sh", "argument"]);
     // The script was uploaded: the file is not needed any more.
     fs::remove_file(&script).unwrap();
-    let job = grid.wait_for_end(id, SOON);
+    let job = grid.wait_for_end(id, SHORT_TIMEOUT);
     assert_eq!((text(&job, "name"), text(&job["labels"], "kind")), ("from-script", "script"));
     // A script's body is never expanded.
     assert_eq!(grid.logs(id), "argument {index} 2\n");
     fs::write(&script, body).unwrap();
     let id = grid.submit(&["--cpus", "1", "--name", "from-line", "script.sh", "x"]);
-    let job = grid.wait_for_end(id, SOON);
+    let job = grid.wait_for_end(id, SHORT_TIMEOUT);
     assert_eq!(text(&job, "name"), "from-line");
     assert_eq!(grid.logs(id), "x {index} 1\n");
 }
@@ -94,7 +94,7 @@ fn a_script_travels_with_its_options() {
 fn a_script_comes_from_stdin_too() {
     let grid = Grid::shared();
     let id = grid.millgrid_with_stdin("#!/bin/sh\necho from stdin\n", ["submit", "-"]).ok().id();
-    grid.wait_for_end(id, SOON);
+    grid.wait_for_end(id, SHORT_TIMEOUT);
     assert_eq!(grid.logs(id), "from stdin\n");
 }
 
@@ -135,7 +135,7 @@ fn ls_filters_by_state_and_label() {
     let grid = Grid::shared();
     let held = grid.submit(&["--hold", "--label", "subject=ls", "--label", "kind=held", "--", "true"]);
     let ended = grid.submit(&["--label", "subject=ls", "--", "true"]);
-    grid.wait_for_end(ended, SOON);
+    grid.wait_for_end(ended, SHORT_TIMEOUT);
     let ids = |arguments: &[&str]| {
         let output = grid.millgrid([&["ls", "-o", "id", "-l", "subject=ls"], arguments].concat()).ok();
         output.stdout.lines().map(|line| line.parse().unwrap()).collect::<Vec<u64>>()
@@ -154,7 +154,7 @@ fn higher_priority_goes_first_and_equals_in_order_of_arrival() {
     let (gate, order) = (grid.file("gate"), grid.file("order").display().to_string());
     let gate_text = gate.display().to_string();
     let blocker = grid.submit_shell(&[], &format!("until test -e {gate_text}; do sleep 0.05; done"));
-    grid.wait_for_state(blocker, "running", SOON);
+    grid.wait_for_state(blocker, "running", SHORT_TIMEOUT);
     let mut last = 0;
     for (priority, name) in [("0", "b"), ("-5", "d"), ("7", "a"), ("0", "c")] {
         last = grid.submit_shell(&["--priority", priority], &format!("echo {name} >> {order}"));
@@ -162,7 +162,7 @@ fn higher_priority_goes_first_and_equals_in_order_of_arrival() {
     let explanation = grid.json(&["explain", &last.to_string()]);
     assert!(whole(&explanation, "ahead") >= 1, "{explanation}");
     fs::write(&gate, "").unwrap();
-    until("all ran", SOON, || grid.lines("order").len() == 4);
+    until("all ran", SHORT_TIMEOUT, || grid.lines("order").len() == 4);
     assert_eq!(grid.lines("order"), ["a", "b", "c", "d"]);
 }
 

@@ -72,7 +72,7 @@ fn failures_show_their_rows_and_the_value_that_they_share() {
     let grid = Grid::shared();
     let sweep = ["--sweep", "lr=[0.10, 1e-4]", "--sweep", "seed=02..03", "--", "test", "{seed}", "!=", "03"];
     let id = grid.submit(&sweep);
-    grid.wait_for_end(id, crate::SOON);
+    grid.wait_for_end(id, crate::SHORT_TIMEOUT);
     let (job, finding) = (id.to_string(), "all 2 failed tasks have seed=03; no task with it succeeded");
     for command in [&["show", &job][..], &["explain", &job], &["job", "report", &job, "--html", "-"]] {
         let shown = grid.millgrid(command).ok().stdout;

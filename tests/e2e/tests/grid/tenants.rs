@@ -12,7 +12,7 @@ use proto::{
 };
 use tonic::{Code, Request};
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 struct Tenant<'g> {
     grid: &'g Test,
@@ -37,7 +37,7 @@ impl<'g> Tenant<'g> {
             token(&["worker", "--pool", name, "--label", &format!("team={name}")]).trim(),
             &lies,
         );
-        let worker = eventually("its worker has joined", SOON, || {
+        let worker = eventually("its worker has joined", SHORT_TIMEOUT, || {
             let all = grid.json(&["worker", "ls"]);
             all.as_array()?.iter().find(|one| one["pool"] == name).map(|one| text(one, "name").to_owned())
         });
@@ -81,7 +81,7 @@ fn neither_user_gets_the_tasks_of_the_other_nor_a_place_on_her_worker() {
     let of_nobody = grid.submit(&["--", "true"]);
     let [hers, his] = [(&ann, "ann"), (&bob, "bob")].map(|(tenant, queue)| {
         let job = tenant.millgrid(&["submit", "--queue", queue, "--", "sleep", "600"]).ok().id();
-        grid.wait_for_state(job, "running", SOON);
+        grid.wait_for_state(job, "running", SHORT_TIMEOUT);
         assert_eq!(text(&grid.task(job), "worker"), tenant.worker);
         job
     });

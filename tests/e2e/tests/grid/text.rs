@@ -2,7 +2,7 @@
 
 use e2e::{CommandLine, Grid, Options, until};
 
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 /// For fields that accept any character.
 const TEXT: &str = "=1+1|<b>\nFORGED\r\x1b[2J\u{9b}2J\u{202e}\u{2028}FORGED";
@@ -58,8 +58,8 @@ fn hostile_text_in_any_field_is_inert_in_every_format() {
     submit(&["--", &TEXT.replace('\r', "")]);
     submit(&["--", "sh", "-c", r#"$mg notify "$TEXT"; exec sleep 600"#]);
     submit(&["--plan", "--in", &format!("s3://dev/{NAME}:x"), "--", "echo", TEXT]);
-    grid.wait_for_end(2, SOON);
-    until("job 3 reports", SOON, || grid.job(3)["progress"]["message"].is_string());
+    grid.wait_for_end(2, SHORT_TIMEOUT);
+    until("job 3 reports", SHORT_TIMEOUT, || grid.job(3)["progress"]["message"].is_string());
     run(&["worker", "cordon", "worker-1", "--reason", TEXT]);
     run(&["token", "create", "--role", "viewer", "--description", NAME]);
     run(&["role", "grant", NAME, "viewer"]);

@@ -14,7 +14,7 @@ use std::{
 
 use e2e::{CommandLine, Grid, Options, Test, until};
 
-use crate::{EXPIRY, SOON};
+use crate::{EXPIRY, SHORT_TIMEOUT};
 
 const MIB: usize = 1 << 20;
 
@@ -102,12 +102,12 @@ fn an_input_of_a_thousand_tasks_shows_its_progress_and_crosses_the_wire_once() {
     down.slow_after.store(2 * MIB, Relaxed);
     let id = grid.submit(&["--array", "1-1000", "--in", "s3://dev/shared", "--", "test", "-s", "shared"]);
     for selector in [id.to_string(), format!("{id}.1")] {
-        until("`show` says how much has arrived", SOON, || {
+        until("`show` says how much has arrived", SHORT_TIMEOUT, || {
             let screen = grid.millgrid(["show", &selector]).ok().stdout;
             screen.contains("fetches its inputs (") && screen.contains("of 256 MiB)")
         });
     }
-    until("the task that fetches is among those shown", SOON, || {
+    until("the task that fetches is among those shown", SHORT_TIMEOUT, || {
         grid.job(id)["progress"]["staging"][0].as_str().is_some_and(|sentence| !sentence.contains("(0 of"))
     });
     down.slow_after.store(0, Relaxed);
@@ -138,11 +138,11 @@ fn streamed_outputs_travel_while_the_task_runs_and_appear_as_it_left_them() {
     assert_eq!(small, ["old\n", "new\n", "absent", "late\n", "\0\0\0"]);
     assert!(content("grows") == "\0".repeat(16 * MIB) + "more\n");
     assert_eq!(up.mib(), 25, "what hasn't changed travels once");
-    until("no upload is left", SOON, || open_uploads(&grid) == 0);
+    until("no upload is left", SHORT_TIMEOUT, || open_uploads(&grid) == 0);
 
     let id = grid.submit_shell(&["--out", "x=s3://dev/never/", "--out-stream"], "echo x > x; sleep 600");
-    until("its upload has begun", SOON, || open_uploads(&grid) == 1);
+    until("its upload has begun", SHORT_TIMEOUT, || open_uploads(&grid) == 1);
     grid.millgrid(["cancel", &id.to_string()]).ok();
-    until("its upload is aborted", SOON, || open_uploads(&grid) == 0);
+    until("its upload is aborted", SHORT_TIMEOUT, || open_uploads(&grid) == 0);
     assert_eq!(grid.get("never/x"), None);
 }

@@ -2,10 +2,10 @@
 
 use e2e::{COORDINATORS, CommandLine, Grid, Options, Test, eventually, processes_of, text, until, whole};
 
-use crate::{EXPIRY, SOON};
+use crate::{EXPIRY, SHORT_TIMEOUT};
 
 fn worker_of(grid: &Test, id: u64) -> String {
-    eventually("the task has a worker", SOON, || {
+    eventually("the task has a worker", SHORT_TIMEOUT, || {
         let task = grid.task(id);
         (task["state"] == "running").then(|| text(&task, "worker").to_owned())
     })
@@ -14,7 +14,7 @@ fn worker_of(grid: &Test, id: u64) -> String {
 #[track_caller]
 fn drains_for_spot(grid: &Test, name: &str) {
     let drains = |shown: &serde_json::Value| text(shown, "state").starts_with("drain");
-    let shown = eventually("it drains", SOON, || Some(grid.worker(name)).filter(drains));
+    let shown = eventually("it drains", SHORT_TIMEOUT, || Some(grid.worker(name)).filter(drains));
     assert!(text(&shown, "reason").contains("spot reclaim"), "{shown}");
 }
 
@@ -27,7 +27,7 @@ fn tasks_of_a_lost_worker_run_elsewhere_except_those_that_may_not() {
     // Four tasks fill two workers of two cpus, so that each worker has one of each kind or two of one.
     let again = [grid.submit_shell(&[], &script), grid.submit_shell(&[], &script)];
     let once = [grid.submit_shell(&["--at-most-once"], &script), grid.submit_shell(&["--at-most-once"], &script)];
-    grid.wait_for_lines("worker-starts", 4, SOON);
+    grid.wait_for_lines("worker-starts", 4, SHORT_TIMEOUT);
     let lost = worker_of(&grid, once[0]);
     let on_lost = |id: &u64| worker_of(&grid, *id) == lost;
     let again_lost: Vec<u64> = again.iter().copied().filter(on_lost).collect();
@@ -48,15 +48,15 @@ fn tasks_of_a_lost_worker_run_elsewhere_except_those_that_may_not() {
     }
     let starts = grid.lines("worker-starts");
     assert_eq!(starts.len(), 4 + again_lost.len(), "{starts:?}");
-    let state = eventually("the worker is given up", SOON, || {
+    let state = eventually("the worker is given up", SHORT_TIMEOUT, || {
         let output = grid.millgrid(["worker", "show", &lost, "-o", "json"]);
         if output.code == 3 { Some("gone".to_owned()) } else { Some(text(&output.json(), "state").to_owned()) }
     });
     assert_ne!(state, "ready", "{lost}");
     grid.dev("restart", &[&lost]).ok();
     let id = grid.submit(&["--array", "0-3", "--", "sleep", "1"]);
-    until("it works again", SOON, || grid.tasks(id).iter().any(|task| task["worker"] == *lost));
-    grid.wait_for_end(id, SOON);
+    until("it works again", SHORT_TIMEOUT, || grid.tasks(id).iter().any(|task| task["worker"] == *lost));
+    grid.wait_for_end(id, SHORT_TIMEOUT);
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn a_worker_lost_while_it_stages_costs_nothing_but_time() {
     large.unwrap().set_len(600 << 20).unwrap();
     let input = ["--in", "s3://dev/large:large", "--out", "size=s3://dev/staged/"];
     let id = grid.submit_shell(&input, "stat -c %s large > size");
-    let worker = eventually("a worker stages", SOON, || {
+    let worker = eventually("a worker stages", SHORT_TIMEOUT, || {
         ["worker-1", "worker-2"]
             .into_iter()
             .find(|name| grid.folder().join("state").join(name).join("tasks").join(format!("{id}.0.1")).is_dir())
@@ -93,7 +93,7 @@ fn outputs_of_a_worker_lost_while_it_publishes_are_whole_all_the_same() {
     let id = grid.submit_shell(&["--out", "part-*=s3://dev/lost/"], &script);
     let worker = worker_of(&grid, id);
     std::fs::write(&file, "").unwrap();
-    grid.wait_for_lines("published", 1, SOON);
+    grid.wait_for_lines("published", 1, SHORT_TIMEOUT);
     grid.dev("kill", &[&worker]).ok();
     grid.succeeds(id, EXPIRY);
     for number in 1..=40 {
@@ -111,13 +111,13 @@ fn a_task_outlives_its_agent() {
     let script =
         format!("echo up >> {file}; until test -e {gate_text}; do sleep 0.05; done; echo end >> {file}; exit 4");
     let id = grid.submit_shell(&[], &script);
-    grid.wait_for_lines("agent", 1, SOON);
+    grid.wait_for_lines("agent", 1, SHORT_TIMEOUT);
     grid.dev("kill", &["worker-1", "--agent-only"]).ok();
-    until("the agent is dead", SOON, || grid.process("worker-1")["pid"].is_null());
+    until("the agent is dead", SHORT_TIMEOUT, || grid.process("worker-1")["pid"].is_null());
     assert!(grid.process("worker-1-keeper")["pid"].is_u64());
     grid.dev("restart", &["worker-1"]).ok();
     std::fs::write(&gate, "").unwrap();
-    let job = grid.wait_for_end(id, SOON);
+    let job = grid.wait_for_end(id, SHORT_TIMEOUT);
     assert_eq!((text(&job, "state"), &job["exit_code"]), ("failed", &4.into()), "{job}");
     assert_eq!(grid.lines("agent"), ["up", "end"]);
     assert_eq!(whole(&grid.task(id), "attempt"), 1);
@@ -129,11 +129,11 @@ fn a_task_that_ends_without_an_agent_is_recorded_when_one_is_back() {
     let file = grid.file("ends").display().to_string();
     let script = format!("echo up >> {file}; sleep 1; echo said; echo result > out; echo end >> {file}");
     let id = grid.submit_shell(&["--out", "out=s3://dev/ends/"], &script);
-    grid.wait_for_lines("ends", 1, SOON);
+    grid.wait_for_lines("ends", 1, SHORT_TIMEOUT);
     grid.dev("kill", &["worker-1", "--agent-only"]).ok();
-    grid.wait_for_lines("ends", 2, SOON);
+    grid.wait_for_lines("ends", 2, SHORT_TIMEOUT);
     grid.dev("restart", &["worker-1"]).ok();
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     assert_eq!(grid.lines("ends"), ["up", "end"]);
     assert_eq!(grid.get("ends/out").as_deref(), Some("result\n"));
     assert_eq!(grid.logs(id), "said\n");
@@ -146,9 +146,9 @@ fn a_drained_worker_ends_what_it_has_and_gets_nothing_new() {
     let drained = worker_of(&grid, running);
     grid.millgrid(["worker", "drain", &drained]).ok();
     let array = grid.submit(&["--array", "0-19", "--", "true"]);
-    grid.succeeds(array, SOON);
+    grid.succeeds(array, SHORT_TIMEOUT);
     assert!(grid.tasks(array).iter().all(|task| task["worker"] != *drained));
-    grid.succeeds(running, SOON);
+    grid.succeeds(running, SHORT_TIMEOUT);
     assert_eq!(whole(&grid.task(running), "attempt"), 1);
     let worker = grid.worker(&drained);
     assert!(text(&worker, "state").starts_with("drain"), "{worker}");
@@ -177,25 +177,25 @@ fn what_runs_on_a_reclaimed_machine_gets_its_grace_and_runs_elsewhere() {
     let id = grid.submit_shell(&["--name", "long"], &script);
     let worker = worker_of(&grid, id);
     assert_ne!(worker, other);
-    grid.wait_for_lines("spot", 1, SOON);
+    grid.wait_for_lines("spot", 1, SHORT_TIMEOUT);
     // The array exceeds the capacity; this worker returns its unstarted tasks.
     let array = grid.submit(&["--array", "0-9", "--", "true"]);
 
     grid.dev("spot", &[&worker, "--notice", "6s"]).ok();
     drains_for_spot(&grid, &worker);
-    grid.wait_for_lines("spot", 2, SOON);
-    let attempt = eventually("its attempt ends", SOON, || {
+    grid.wait_for_lines("spot", 2, SHORT_TIMEOUT);
+    let attempt = eventually("its attempt ends", SHORT_TIMEOUT, || {
         let attempt = grid.task(id)["attempt_list"][0].clone();
         attempt["end_time"].is_string().then_some(attempt)
     });
     assert_eq!((text(&attempt, "cause"), text(&attempt, "worker")), ("spot_reclaimed", &*worker), "{attempt}");
-    until("the machine is gone", SOON, || grid.process(&worker)["pid"].is_null());
+    until("the machine is gone", SHORT_TIMEOUT, || grid.process(&worker)["pid"].is_null());
     assert!(grid.process(&format!("{worker}-keeper"))["pid"].is_null());
     assert_eq!(processes_of(&grid.state().join(&worker)), Vec::<String>::new(), "something of {worker} is left");
 
     std::fs::write(grid.file("spot-gate"), "").unwrap();
     for ended in [id, array] {
-        grid.succeeds(ended, SOON);
+        grid.succeeds(ended, SHORT_TIMEOUT);
         assert!(grid.tasks(ended).iter().all(|task| task["worker"] == *other), "{:?}", grid.tasks(ended));
     }
     assert_eq!(grid.lines("spot"), ["up 1", "term", "up 2"]);
@@ -207,17 +207,17 @@ fn what_runs_on_a_reclaimed_machine_gets_its_grace_and_runs_elsewhere() {
     // The restarted worker is a new machine, without a Spot notice.
     grid.dev("restart", &[&worker]).ok();
     let again = grid.submit(&["--array", "0-3", "--", "sleep", "1"]);
-    until("it works again", SOON, || grid.tasks(again).iter().any(|task| task["worker"] == *worker));
-    grid.succeeds(again, SOON);
+    until("it works again", SHORT_TIMEOUT, || grid.tasks(again).iter().any(|task| task["worker"] == *worker));
+    grid.succeeds(again, SHORT_TIMEOUT);
 }
 
 #[test]
 fn a_worker_that_has_published_outputs_lets_its_machine_go_at_once() {
     let grid = Grid::start(Options { workers: 1, cpus: 1, ..Options::default() });
     let id = grid.submit_shell(&["--out", "result=s3://dev/done/"], "echo made; echo 1 > result");
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     grid.dev("spot", &["worker-1", "--notice", "1h"]).ok();
-    until("it says that nothing is left", SOON, || grid.state().join("worker-1/spot-notice.done").exists());
+    until("it says that nothing is left", SHORT_TIMEOUT, || grid.state().join("worker-1/spot-notice.done").exists());
 }
 
 #[test]
@@ -227,7 +227,7 @@ fn a_notice_that_comes_while_nobody_answers_is_told_later_and_a_finished_task_co
     let gate_text = gate.display().to_string();
     let script = format!("echo up >> {file}; until test -e {gate_text}; do sleep 0.05; done; echo end >> {file}");
     let id = grid.submit_shell(&[], &script);
-    grid.wait_for_lines("later", 1, SOON);
+    grid.wait_for_lines("later", 1, SHORT_TIMEOUT);
     for coordinator in COORDINATORS {
         grid.dev("kill", &[coordinator]).ok();
     }
@@ -236,12 +236,12 @@ fn a_notice_that_comes_while_nobody_answers_is_told_later_and_a_finished_task_co
     // A restarted agent sees the notice again.
     grid.dev("restart", &["worker-1"]).ok();
     std::fs::write(&gate, "").unwrap();
-    grid.wait_for_lines("later", 2, SOON);
+    grid.wait_for_lines("later", 2, SHORT_TIMEOUT);
     for coordinator in COORDINATORS {
         grid.dev("restart", &[coordinator]).ok();
     }
     grid.leader();
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     assert_eq!(whole(&grid.task(id), "attempt"), 1);
     drains_for_spot(&grid, "worker-1");
     let waiting = grid.submit(&["--", "true"]);
@@ -254,12 +254,12 @@ fn a_paused_worker_shorter_than_its_lease_loses_nothing() {
     let grid = Grid::start(Options { workers: 1, ..Options::default() });
     let file = grid.file("paused").display().to_string();
     let id = grid.submit_shell(&[], &format!("echo up >> {file}; sleep 2; echo end >> {file}"));
-    grid.wait_for_lines("paused", 1, SOON);
+    grid.wait_for_lines("paused", 1, SHORT_TIMEOUT);
     grid.dev("pause", &["worker-1"]).ok();
     let paused = std::time::Instant::now();
-    until("it was away for 10 s", SOON, || paused.elapsed().as_secs() >= 10);
+    until("it was away for 10 s", SHORT_TIMEOUT, || paused.elapsed().as_secs() >= 10);
     grid.dev("resume", &["worker-1"]).ok();
-    grid.succeeds(id, SOON);
+    grid.succeeds(id, SHORT_TIMEOUT);
     assert_eq!(grid.lines("paused"), ["up", "end"]);
     assert_eq!(whole(&grid.task(id), "attempt"), 1);
 }

@@ -15,7 +15,7 @@ use serde_json::json;
 
 use crate::making::Layout;
 
-const LIMIT: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 /// These names don't resolve. The last host is a spare.
 const HOSTS: [&str; 4] = ["host1", "host2", "host3", "host4"];
 /// Two ranks on each of the first three hosts.
@@ -31,7 +31,7 @@ const LAYER: &str = r#"
     for file in $files $needed; do [ -e .$file ] || install -D $file .$file; done"#;
 
 /// Three workers, and a directory that their tasks may read. The fields are dropped in this order.
-struct Rack {
+struct ThreeWorkers {
     machines: Vec<Machine>,
     uplinks: Vec<Uplink>,
     network: Network,
@@ -41,7 +41,7 @@ struct Rack {
     grid: Test,
 }
 
-impl Rack {
+impl ThreeWorkers {
     /// `environment` is mounted at `env` in the shared directory, since tasks may not be able to reach its own path.
     fn start(environment: Option<&Path>) -> Option<Self> {
         let network = Network::of(&HOSTS)?;
@@ -90,7 +90,7 @@ impl Rack {
     /// Waits for a job's success, and returns the output of node 0.
     #[track_caller]
     fn output(&self, id: u64) -> String {
-        let job = self.grid.wait_for_end(id, LIMIT);
+        let job = self.grid.wait_for_end(id, TIMEOUT);
         let logs = self.grid.millgrid(["logs", &id.to_string()]);
         assert_eq!(job["state"], "succeeded", "{job}\n{}{}", logs.stdout, logs.stderr);
         self.grid.millgrid(["logs", &format!("{id}.0")]).ok().stdout
@@ -99,7 +99,7 @@ impl Rack {
 
 #[test]
 fn mpirun_needs_no_options() {
-    let Some(rack) = Rack::start_with_mpi() else { return };
+    let Some(rack) = ThreeWorkers::start_with_mpi() else { return };
     for place in rack.places() {
         let id = rack.submit(&place, "--nodes 3 --procs 2 --launch first --in allreduce -- mpirun ./allreduce");
         assert_eq!(rack.output(id), SIX_RANKS, "{place:?}");
@@ -108,7 +108,7 @@ fn mpirun_needs_no_options() {
 
 #[test]
 fn srun_starts_an_mpi_program_on_the_nodes_of_a_batch_script() {
-    let Some(rack) = Rack::start_with_mpi() else { return };
+    let Some(rack) = ThreeWorkers::start_with_mpi() else { return };
     let script = "#!/bin/sh\n#SBATCH -N 3 --ntasks-per-node 2\nset -e\nsrun uname -n\nsrun ./allreduce\n";
     fs::write(rack.shared.join("job.sh"), script).unwrap();
     let sbatch = format!("millgrid slurm install ~/bin > /dev/null; cd {:?}; sbatch --parsable job.sh", rack.shared);
@@ -127,7 +127,7 @@ fn torchrun_needs_no_options() {
     let Some(python) = env::var_os("MILLGRID_TEST_TORCH_PYTHON").map(PathBuf::from) else {
         return e2e::skip("PyTorch", "MILLGRID_TEST_TORCH_PYTHON is not set");
     };
-    let Some(rack) = Rack::start(python.ancestors().nth(2)) else { return };
+    let Some(rack) = ThreeWorkers::start(python.ancestors().nth(2)) else { return };
     fs::write(rack.grid.file("allreduce.py"), include_str!("nodes/allreduce.py")).unwrap();
     // The first line of `torchrun` names the environment's own path.
     let torchrun = format!("{0}/env/bin/python {0}/env/bin/torchrun", rack.shared.display());
@@ -141,10 +141,10 @@ fn torchrun_needs_no_options() {
 
 #[test]
 fn an_mpi_job_without_retries_survives_the_loss_of_a_machine() {
-    let Some(mut rack) = Rack::start_with_mpi() else { return };
+    let Some(mut rack) = ThreeWorkers::start_with_mpi() else { return };
     let options = "--nodes 3 --launch first --retries 0 --checkpoint ckpt:1s --in allreduce";
     let id = rack.submit(&[], &format!("{options} -- mpirun ./allreduce until-stopped"));
-    until("the checkpoint is saved", LIMIT, || !rack.grid.stored("checkpoints", "100\n").is_empty());
+    until("the checkpoint is saved", TIMEOUT, || !rack.grid.stored("checkpoints", "100\n").is_empty());
     // `mpirun` notices the loss of another node, and fails, long before the grid does.
     let node = rack.grid.tasks(id).swap_remove(1);
     let lost = HOSTS.iter().position(|host| node["worker"] == *host).unwrap();
@@ -156,18 +156,18 @@ fn an_mpi_job_without_retries_survives_the_loss_of_a_machine() {
 
 #[test]
 fn one_slow_input_delays_all_nodes() {
-    let Some(rack) = Rack::start(None) else { return };
+    let Some(rack) = ThreeWorkers::start(None) else { return };
     rack.grid.put("input", "data");
     rack.uplinks[2].hold_s3(true);
     let id = rack.submit(&[], "--nodes 3 --in s3://dev/input -- date +%s%N");
     let has_input =
         |machine: &Machine| (0..3).any(|rank| machine.state().join(format!("tasks/{id}.{rank}.1/work/input")).exists());
-    until("two nodes have the input", LIMIT, || rack.machines[..2].iter().all(has_input));
+    until("two nodes have the input", TIMEOUT, || rack.machines[..2].iter().all(has_input));
     // A job that comes later has time to run beside one of them.
-    rack.grid.succeeds(rack.submit(&[], "--constraint machine=host1 -- true"), LIMIT);
+    rack.grid.succeeds(rack.submit(&[], "--constraint machine=host1 -- true"), TIMEOUT);
     let released = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_nanos();
     rack.uplinks[2].hold_s3(false);
-    rack.grid.succeeds(id, LIMIT);
+    rack.grid.succeeds(id, TIMEOUT);
     for rank in 0..3 {
         let started: u128 = rack.grid.millgrid(["logs", &format!("{id}.{rank}")]).ok().stdout.trim().parse().unwrap();
         assert!(started > released, "node {rank} started {} ns early", released - started);

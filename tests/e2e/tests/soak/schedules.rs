@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use e2e::{CommandLine, Grid, Options, eventually, text, until, whole};
 
-const LIMIT: Duration = Duration::from_secs(150);
+const TIMEOUT: Duration = Duration::from_secs(150);
 
 fn millisecond_of_minute() -> u128 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() % 60_000
@@ -21,18 +21,18 @@ fn each_slot_runs_once_with_its_local_files_while_leaders_are_killed() {
          millgrid submit --wait -- true && millgrid cluster history --keep-jobs 0",
     )
     .ok();
-    until("the first run is in the history", LIMIT, || whole(&grid.json(&["cluster", "history"]), "moved_jobs") > 0);
+    until("the first run is in the history", TIMEOUT, || whole(&grid.json(&["cluster", "history"]), "moved_jobs") > 0);
 
     // One leader dies just before a slot, and the next just after it has proposed one.
     for moment in [59_000..60_000, 0..1_000] {
-        until("the middle of a minute", LIMIT, || (20_000..50_000).contains(&millisecond_of_minute()));
+        until("the middle of a minute", TIMEOUT, || (20_000..50_000).contains(&millisecond_of_minute()));
         let leader = grid.leader();
-        until("the slot is near", LIMIT, || moment.contains(&millisecond_of_minute()));
+        until("the slot is near", TIMEOUT, || moment.contains(&millisecond_of_minute()));
         grid.dev("kill", &[&leader]).ok();
         grid.dev("restart", &[&leader]).ok();
     }
 
-    let runs = eventually("the last slot has run", LIMIT, || {
+    let runs = eventually("the last slot has run", TIMEOUT, || {
         let mut runs = grid.json(&["schedule", "show", "tick"])["runs"].as_array().unwrap().clone();
         runs.retain(|run| run["trigger"] == "cron");
         (millisecond_of_minute() > 20_000 && runs.len() >= 2).then_some(runs)
@@ -41,7 +41,7 @@ fn each_slot_runs_once_with_its_local_files_while_leaders_are_killed() {
     assert!(runs.windows(2).all(|pair| minute(&pair[0]) == (minute(&pair[1]) + 1) % 60), "{runs:?}");
     for run in &runs {
         let job = whole(run, "job_id");
-        grid.succeeds(job, LIMIT);
+        grid.succeeds(job, TIMEOUT);
         assert_eq!(grid.logs(job), format!("{} file directory\n", text(run, "slot").replace('Z', "+00:00")));
     }
     // Only the manual run and one ordinary job were submitted besides.

@@ -17,7 +17,7 @@ print("result", numbers[int(sys.argv[1])] * lab.FACTOR, sys.prefix)
 END
     uv lock --system-certs --python /usr/bin/python3"#;
 const SWEEP: [&str; 9] = ["--ship", ".", "--uv", "--sweep", "row=1..100", "--", "python", "fit.py", "{row}"];
-const LONG: Duration = Duration::from_secs(900);
+const TIMEOUT: Duration = Duration::from_secs(900);
 
 #[test]
 fn a_sweep_of_a_uv_project_uploads_once_and_builds_one_environment() {
@@ -27,7 +27,7 @@ fn a_sweep_of_a_uv_project_uploads_once_and_builds_one_environment() {
     let submit = || grid.millgrid([&["submit"][..], &SWEEP].concat()).ok();
     let mut environments = BTreeSet::new();
     let mut check = |job: u64, factor: u64| {
-        grid.succeeds(job, LONG);
+        grid.succeeds(job, TIMEOUT);
         let logs = grid.logs(job);
         let results = logs.lines().filter_map(|line| line.split_once("result ")?.1.split_once(' '));
         let (values, prefixes): (BTreeSet<_>, Vec<_>) =
@@ -37,7 +37,7 @@ fn a_sweep_of_a_uv_project_uploads_once_and_builds_one_environment() {
     };
 
     let first = submit().complains(&["is being uploaded"]).id();
-    until("`explain` shows the build", LONG, || {
+    until("`explain` shows the build", TIMEOUT, || {
         text(&grid.json(&["explain", &first.to_string()]), "summary").contains("its Python environment")
     });
     check(first, 2);

@@ -8,7 +8,7 @@ use std::{
 use e2e::{CommandLine, Options, Running, eventually, processes_of};
 use rustix::process::Signal;
 
-use crate::{SOON, start_alone};
+use crate::{SHORT_TIMEOUT, start_alone};
 
 /// The promise is 1.5 s on a quiet machine; builds run on busy ones.
 const START: Duration = Duration::from_secs(5);
@@ -25,7 +25,7 @@ fn a_grid_accepts_jobs_soon_after_its_start_and_leaves_nothing() {
     let mut command = grid.bare_command();
     command.args(["dev", "--ephemeral", "--state", &state, "--port-base", "16000"]);
     let mut dev = Running::start(&mut command);
-    let environment = eventually("`dev env` knows the grid", SOON, || {
+    let environment = eventually("`dev env` knows the grid", SHORT_TIMEOUT, || {
         let mut command = grid.bare_command();
         let output = Running::start(command.args(["dev", "env", "--state", &state])).output();
         (output.code == 0).then_some(output.stdout)
@@ -44,7 +44,7 @@ fn a_grid_accepts_jobs_soon_after_its_start_and_leaves_nothing() {
     assert!(dev.is_running());
     let asked = Instant::now();
     dev.signal(Signal::INT);
-    dev.ends_within(SOON);
+    dev.ends_within(SHORT_TIMEOUT);
     assert!(asked.elapsed() < DOWN, "{:?}", asked.elapsed());
     assert_eq!(processes_of(&folder), Vec::<String>::new());
     assert!(!folder.join("state").join("s3").exists(), "an ephemeral grid leaves no state");
@@ -56,7 +56,7 @@ fn down_takes_tasks_along_and_is_quick() {
     let file = grid.file("tasks").display().to_string();
     let script = format!("trap '' TERM; echo up >> {file}; sleep 4321 & while :; do sleep 0.1; done");
     grid.submit_shell(&["--array", "0-3"], &script);
-    grid.wait_for_lines("tasks", 4, SOON);
+    grid.wait_for_lines("tasks", 4, SHORT_TIMEOUT);
     let down = grid.dev("down", &[]).ok();
     assert!(down.elapsed < DOWN, "{:?}", down.elapsed);
     assert_eq!(processes_of(grid.state()), Vec::<String>::new());

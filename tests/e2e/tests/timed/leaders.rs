@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use e2e::{CommandLine, Options, Test, until};
 
-use crate::{SOON, start_alone};
+use crate::{SHORT_TIMEOUT, start_alone};
 
 #[test]
 fn all_workers_are_back_soon_after_a_change_of_leader() {
@@ -18,7 +18,7 @@ fn all_workers_are_back_soon_after_a_change_of_leader() {
     // A task starts in STATE/WORKER/tasks/ATTEMPT/work.
     let script = format!("echo x >> {file}$(basename $(dirname $(dirname $(dirname $PWD)))); sleep 0.05");
     let array = grid.submit_shell(&["--array", "0-9999"], &script);
-    until("all workers work", SOON, || started(&grid).iter().all(|count| *count > 0));
+    until("all workers work", SHORT_TIMEOUT, || started(&grid).iter().all(|count| *count > 0));
     for _ in 0..3 {
         let killed = grid.leader();
         grid.dev("kill", &[&killed]).ok();

@@ -15,7 +15,7 @@ use std::{
 use e2e::{Grid, Options, Test};
 
 /// The timeout for conditions that should hold at once.
-const SOON: Duration = Duration::from_secs(30);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts a grid once no other test of this program runs.
 #[track_caller]

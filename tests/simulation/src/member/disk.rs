@@ -1,7 +1,7 @@
 //! A member's disk: its creation, its loss, and its replacement from a snapshot of the leader's.
 
 use proto::{internal::SnapshotMetadata, v1};
-use replication::{Configuration, Crash, JoinState, MemoryLog, MemorySnapshots, MemoryVolume, Owner, Unchanged};
+use replication::{Configuration, Crash, JoinState, MembershipError, MemoryLog, MemorySnapshots, MemoryVolume, Owner};
 
 use super::{CLUSTER, Member};
 use crate::random::Random;
@@ -89,7 +89,7 @@ impl Member {
     }
 
     /// Handles another coordinator's request to join; `None` if this process is down.
-    pub(crate) fn join(&mut self, asks: &v1::Member, ready: bool) -> Option<Result<JoinState, Unchanged>> {
+    pub(crate) fn join(&mut self, asks: &v1::Member, ready: bool) -> Option<Result<JoinState, MembershipError>> {
         Some(self.process.as_mut()?.replica.join(asks, ready))
     }
 

@@ -30,7 +30,7 @@ pub(crate) struct Fairness {
     /// Log time up to which everything is counted.
     counted_ms: u64,
     /// Samples of the last minute, the newest at the back; cleared when a lease is stuck.
-    looks: VecDeque<Look>,
+    looks: VecDeque<Observation>,
     over: bool,
 }
 
@@ -45,7 +45,7 @@ struct Account {
 }
 
 #[derive(Debug)]
-struct Look {
+struct Observation {
     at_ms: u64,
     used: Vec<u64>,
     ends: Vec<u64>,
@@ -117,7 +117,7 @@ impl Fairness {
             self.looks.clear();
             return Verdict::Unknown;
         }
-        let now = Look {
+        let now = Observation {
             at_ms: self.counted_ms,
             used: self.accounts.iter().map(|account| account.used).collect(),
             ends: self.accounts.iter().map(|account| account.ends).collect(),
@@ -133,7 +133,7 @@ impl Fairness {
         verdict
     }
 
-    fn compare(&self, then: &Look, now: &Look) -> Verdict {
+    fn compare(&self, then: &Observation, now: &Observation) -> Verdict {
         let had = |at: usize| now.used[at] - then.used[at];
         let few = (0..self.accounts.len()).any(|at| now.ends[at] - then.ends[at] < ENDS);
         let total: u64 = (0..self.accounts.len()).map(had).sum();

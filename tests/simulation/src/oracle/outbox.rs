@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use scheduler::{Event, Unsent};
+use scheduler::{Event, UnsentEnd};
 
 use super::Oracle;
 use crate::figures::Figures;
@@ -11,7 +11,7 @@ use crate::figures::Figures;
 type Subject = (u64, Option<u32>);
 
 #[derive(Debug, Default)]
-pub(super) struct Owed {
+pub(super) struct ExpectedEnds {
     ended: BTreeSet<Subject>,
     /// Ends that were not sent yet, each with the lowest position that it can have.
     unsent: BTreeMap<Subject, u64>,
@@ -38,7 +38,7 @@ impl Oracle {
         owed.next = outbox.is_open().then(|| outbox.first() + outbox.waiting());
     }
 
-    pub(crate) fn sent(&mut self, position: u64, Unsent { job, task }: Unsent, figures: &mut Figures) {
+    pub(crate) fn sent(&mut self, position: u64, UnsentEnd { job, task }: UnsentEnd, figures: &mut Figures) {
         if self.owed.unsent.get(&(job, task)).is_some_and(|lowest| position >= *lowest) {
             self.owed.unsent.remove(&(job, task));
             figures.sent += 1;

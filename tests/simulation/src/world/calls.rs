@@ -8,7 +8,7 @@ use proto::v1::{WorkerMessage, worker_message};
 
 use super::{Event, World};
 use crate::{
-    call::{Call, Down, Origin, Up},
+    call::{Call, Origin, ToCaller, ToLeader},
     network::Node,
 };
 
@@ -40,12 +40,12 @@ impl World {
             sees: answered_anywhere(&request).then(|| self.oracle.applied()),
             renewals: BTreeMap::new(),
         });
-        self.send_up(call, Up::Open { caller, request });
+        self.send_up(call, ToLeader::Open { caller, request });
         Some(call)
     }
 
     /// Sends a message towards the leader; a lost message breaks the connection.
-    pub(super) fn send_up(&mut self, id: CallId, up: Up) {
+    pub(super) fn send_up(&mut self, id: CallId, up: ToLeader) {
         let Some(call) = self.calls.by_id.get_mut(&id) else { return };
         let origin = place(call.origin);
         let (front, leader) = (Node::Member(call.front), Node::Member(call.leader));
@@ -59,7 +59,7 @@ impl World {
         self.at(at_us, Event::Up { call: id, up });
     }
 
-    pub(super) fn send_down(&mut self, id: CallId, down: Down) {
+    pub(super) fn send_down(&mut self, id: CallId, down: ToCaller) {
         let Some(call) = self.calls.by_id.get_mut(&id) else { return };
         let origin = place(call.origin);
         let (front, leader) = (Node::Member(call.front), Node::Member(call.leader));
@@ -73,16 +73,16 @@ impl World {
         self.at(at_us, Event::Down { call: id, down });
     }
 
-    pub(super) fn arrives_above(&mut self, id: CallId, up: Up) {
+    pub(super) fn arrives_above(&mut self, id: CallId, up: ToLeader) {
         let Some(call) = self.calls.by_id.get_mut(&id) else { return };
         let (leader, boot) = (call.leader, call.leader_boot);
-        if let Up::Worker(WorkerMessage { message: Some(worker_message::Message::Renew(renew)) }) = &up {
+        if let ToLeader::Worker(WorkerMessage { message: Some(worker_message::Message::Renew(renew)) }) = &up {
             call.renewals.insert(renew.nonce, self.now_us);
         }
         let renews = |message: &worker_message::Message| {
             matches!(message, worker_message::Message::Renew(_) | worker_message::Message::Open(_))
         };
-        if let (Up::Worker(message), Origin::Worker { worker, .. }) = (&up, call.origin)
+        if let (ToLeader::Worker(message), Origin::Worker { worker, .. }) = (&up, call.origin)
             && message.message.as_ref().is_some_and(renews)
         {
             self.watch.renewed(worker, self.now_us);
@@ -92,30 +92,33 @@ impl World {
             return;
         }
         let input = match up {
-            Up::Hangup => Input::Hangup { call: id },
+            ToLeader::Hangup => Input::Hangup { call: id },
             _ if broken => return,
-            Up::Open { caller, request } => Input::Open { call: id, caller, request },
-            Up::Worker(message) => Input::Worker { call: id, message },
+            ToLeader::Open { caller, request } => Input::Open { call: id, caller, request },
+            ToLeader::Worker(message) => Input::Worker { call: id, message },
         };
         self.members[leader].tell_core(input, self.now_us);
         self.drive_member(leader);
     }
 
-    pub(super) fn arrives_below(&mut self, id: CallId, down: Down) {
+    pub(super) fn arrives_below(&mut self, id: CallId, down: ToCaller) {
         let Some(call) = self.calls.by_id.get(&id) else { return };
         if call.broken || self.members[call.front].boot != call.front_boot {
             return;
         }
         let origin = call.origin;
-        let over = matches!(down, Down::Finish(_));
+        let over = matches!(down, ToCaller::Finish(_));
         match (origin, down) {
             (Origin::Client { client, operation }, down) => self.client_hears(client, operation, id, down),
             (Origin::Worker { worker, incarnation, .. }, _) if self.workers[worker].incarnation != incarnation => {}
-            (Origin::Worker { worker, stream, .. }, Down::Response(call_response::Response::Coordinator(message))) => {
+            (
+                Origin::Worker { worker, stream, .. },
+                ToCaller::Response(call_response::Response::Coordinator(message)),
+            ) => {
                 self.tell_worker(worker, worker_core::Input::Received { stream, message });
             }
-            (Origin::Worker { .. }, Down::Response(_)) => {}
-            (Origin::Worker { worker, stream, .. }, Down::Finish(_)) => {
+            (Origin::Worker { .. }, ToCaller::Response(_)) => {}
+            (Origin::Worker { worker, stream, .. }, ToCaller::Finish(_)) => {
                 self.tell_worker(worker, worker_core::Input::StreamClosed { stream, elsewhere: true });
             }
         }
@@ -138,7 +141,7 @@ impl World {
 
     /// The caller has gone: the leader learns of it, if anything gets through.
     pub(super) fn hang_up(&mut self, id: CallId) {
-        self.send_up(id, Up::Hangup);
+        self.send_up(id, ToLeader::Hangup);
     }
 }
 

@@ -6,8 +6,8 @@ use proto::v1::{Role, Task};
 
 use super::{Event, World};
 use crate::{
-    call::{Down, Origin},
-    client::{ANSWER_US, Operation, PATIENCE_US},
+    call::{Origin, ToCaller},
+    client::{ANSWER_US, OPERATION_TIMEOUT_US, Operation},
     oracle::is_over,
     workload::Workload,
 };
@@ -63,30 +63,30 @@ impl World {
         }
     }
 
-    /// Retries the operation at the next coordinator, until `PATIENCE_US` has passed.
+    /// Retries the operation at the next coordinator, until `OPERATION_TIMEOUT_US` has passed.
     pub(super) fn repeat(&mut self, client: usize, delay_us: u64) {
         let now_us = self.now_us;
         let one = &mut self.clients[client];
         one.coordinator = (one.coordinator + 1) % 3;
-        let too_long = |waits: &Operation| !waits.stubborn && now_us >= waits.begun_us + PATIENCE_US;
+        let too_long = |waits: &Operation| !waits.stubborn && now_us >= waits.begun_us + OPERATION_TIMEOUT_US;
         if one.operation.as_ref().is_some_and(too_long) {
             one.operation = None;
         }
         self.after(delay_us, Event::Think { client });
     }
 
-    pub(super) fn client_hears(&mut self, client: usize, number: u64, call: CallId, down: Down) {
+    pub(super) fn client_hears(&mut self, client: usize, number: u64, call: CallId, down: ToCaller) {
         let waits = self.clients[client].operation.as_ref();
         if !waits.is_some_and(|waits| waits.number == number && waits.call == Some(call)) {
             return;
         }
         match down {
-            Down::Response(response) => self.learn(client, &response),
-            Down::Finish(Err(refusal)) if refusal.code == coordinator_core::refusal::Code::Unavailable as i32 => {
+            ToCaller::Response(response) => self.learn(client, &response),
+            ToCaller::Finish(Err(refusal)) if refusal.code == coordinator_core::refusal::Code::Unavailable as i32 => {
                 return self.repeat(client, 100_000);
             }
-            Down::Finish(Err(refusal)) => self.refused(client, &refusal),
-            Down::Finish(Ok(())) => {}
+            ToCaller::Finish(Err(refusal)) => self.refused(client, &refusal),
+            ToCaller::Finish(Ok(())) => {}
         }
         self.clients[client].operation = None;
         if !matches!(self.workload, Workload::Scripted) {

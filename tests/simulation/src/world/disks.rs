@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 
 use coordinator_core::Input;
 use proto::internal::SnapshotMetadata;
-use replication::{Configuration, JoinState, RaftRole, Unchanged};
+use replication::{Configuration, JoinState, MembershipError, RaftRole};
 
 use super::{Event, World};
 use crate::network::Node;
 
 /// The interval at which a coordinator without a vote asks to join.
-const AGAIN_US: u64 = 200_000;
+const JOIN_INTERVAL_US: u64 = 200_000;
 
 /// The events of losing and replacing a disk.
 #[derive(Debug)]
@@ -68,7 +68,7 @@ impl World {
             return;
         }
         if !self.bears_loss_of(member) {
-            return self.after(AGAIN_US, Event::Renewal(Renewal::Lost { member }));
+            return self.after(JOIN_INTERVAL_US, Event::Renewal(Renewal::Lost { member }));
         }
         self.count("disk lost");
         self.crash_member(member, true);
@@ -109,7 +109,7 @@ impl World {
         // A member that is down asks again after its restart.
         let asks = self.members[member].process.is_some() || !self.members[member].has_begun();
         let transfer_us = if asks { self.ask_others(member) } else { None };
-        self.after(transfer_us.unwrap_or(0) + AGAIN_US, Event::Renewal(Renewal::Asks { member, id }));
+        self.after(transfer_us.unwrap_or(0) + JOIN_INTERVAL_US, Event::Renewal(Renewal::Asks { member, id }));
     }
 
     /// Asks the reachable members to join. Returns the transfer time in microseconds if a snapshot is sent.
@@ -125,7 +125,8 @@ impl World {
             let Some(answer) = self.members[other].join(&record, ready) else { continue };
             let begins = answer == Ok(JoinState::Learner) && !self.members[member].has_begun();
             match answer {
-                Ok(_) | Err(Unchanged::NotLeading | Unchanged::Busy | Unchanged::NameInUse { .. }) => {}
+                Ok(_)
+                | Err(MembershipError::NotLeading | MembershipError::Busy | MembershipError::NameInUse { .. }) => {}
                 Err(refused) => {
                     let detail = format!("{} with disk {} can't take part: {refused}", record.name, record.id);
                     self.oracle.violated("L5", detail);

@@ -11,7 +11,7 @@ use proto::{
 
 use super::World;
 use crate::{
-    features::{self, Occasion},
+    features::{self, RequestContext},
     plant::Plant,
 };
 
@@ -27,7 +27,7 @@ impl World {
         let Some(operation) = one.operation.as_mut().filter(|_| self.has_features) else { return };
         let in_zone = self.workers.iter().filter(|worker| worker.zone == Some(super::ZONES[0]));
         let most_nodes = in_zone.map(|worker| &worker.name).collect::<BTreeSet<_>>().len() as u64;
-        let occasion = Occasion { client: &one.name, number: operation.number, most_nodes, now_us: self.now_us };
+        let occasion = RequestContext { client: &one.name, number: operation.number, most_nodes, now_us: self.now_us };
         features::add(&mut operation.request, &occasion, &mut self.random);
     }
 

@@ -11,7 +11,7 @@ use crate::{member::Member, network::Node, plant::Plant};
 
 /// An event about segments of the history.
 #[derive(Debug)]
-pub(crate) enum Segmental {
+pub(crate) enum SegmentEvent {
     /// A segment has reached the disk.
     Stored { member: usize, boot: u64, number: u32, data: Bytes },
     /// A member fetches a missing segment from another member.
@@ -20,7 +20,7 @@ pub(crate) enum Segmental {
     Read { member: usize, boot: u64, ticket: u64, segments: Vec<(u32, Segment)> },
 }
 
-impl Segmental {
+impl SegmentEvent {
     pub(super) fn member(&self) -> usize {
         match self {
             Self::Stored { member, .. } | Self::Fetch { member, .. } | Self::Read { member, .. } => *member,
@@ -37,7 +37,7 @@ impl World {
         // With this planted bug the disk is slow, which widens the window in which the segment can be lost.
         let slow = if self.plant == Some(Plant::SegmentsUnstored) { 20 } else { 1 };
         let delay_us = slow * (100 + self.random.skewed(4 * self.members[member].sync_us));
-        self.after(delay_us, Event::Segmental(Segmental::Stored { member, boot, number, data }));
+        self.after(delay_us, Event::Segmental(SegmentEvent::Stored { member, boot, number, data }));
     }
 
     /// Tells the core which segments are on the disk, and fetches the others.
@@ -47,7 +47,7 @@ impl World {
             if self.members[member].segments.contains_key(&number) {
                 self.hold(member, number);
             } else {
-                let fetch = Segmental::Fetch { member, boot, number, segment: segment.clone() };
+                let fetch = SegmentEvent::Fetch { member, boot, number, segment: segment.clone() };
                 let delay_us = self.random.skewed(500_000);
                 self.after(delay_us, Event::Segmental(fetch));
             }
@@ -57,15 +57,15 @@ impl World {
     pub(super) fn read_history(&mut self, member: usize, ticket: u64, segments: Vec<(u32, Segment)>) {
         let boot = self.members[member].boot;
         let delay_us = self.random.skewed(20_000);
-        self.after(delay_us, Event::Segmental(Segmental::Read { member, boot, ticket, segments }));
+        self.after(delay_us, Event::Segmental(SegmentEvent::Read { member, boot, ticket, segments }));
     }
 
-    pub(super) fn segmental(&mut self, event: Segmental) {
+    pub(super) fn segmental(&mut self, event: SegmentEvent) {
         match event {
-            Segmental::Stored { member, boot, .. } | Segmental::Read { member, boot, .. }
+            SegmentEvent::Stored { member, boot, .. } | SegmentEvent::Read { member, boot, .. }
                 if !self.runs(member, boot) => {}
-            Segmental::Stored { member, number, data, .. } => self.stored(member, number, data),
-            Segmental::Fetch { member, boot, number, segment } => {
+            SegmentEvent::Stored { member, number, data, .. } => self.stored(member, number, data),
+            SegmentEvent::Fetch { member, boot, number, segment } => {
                 if !self.runs(member, boot) || self.members[member].segments.contains_key(&number) {
                     return;
                 }
@@ -76,12 +76,12 @@ impl World {
                         self.stored(member, number, data);
                     }
                     None => {
-                        let fetch = Segmental::Fetch { member, boot, number, segment };
+                        let fetch = SegmentEvent::Fetch { member, boot, number, segment };
                         self.after(300_000, Event::Segmental(fetch));
                     }
                 }
             }
-            Segmental::Read { member, ticket, segments, .. } => {
+            SegmentEvent::Read { member, ticket, segments, .. } => {
                 let read = |(number, segment): &(u32, Segment)| {
                     let own = self.members[member].segments.get(number).cloned();
                     let data = own.or_else(|| self.of_another(member, *number))?;

@@ -7,8 +7,8 @@ use scheduler::NEWEST_RULES;
 
 use super::{Event, TICK_US, World};
 use crate::{
-    call::{Call, Down},
-    member::{Member, Wish},
+    call::{Call, ToCaller},
+    member::{Member, ProcessEffect},
     network::Node,
     plant::Plant,
     worker::Worker,
@@ -82,14 +82,14 @@ impl World {
         let mut dies = false;
         for wish in wishes {
             match wish {
-                Wish::Proposed(data) => {
+                ProcessEffect::Proposed(data) => {
                     dies |= self.is_ambushed(&data, false);
                     // Otherwise the entry leaves, and the next leader may commit it.
                     if dies && self.random.chance(500) {
                         break;
                     }
                 }
-                Wish::Send(message) => {
+                ProcessEffect::Send(message) => {
                     let votes = message.kind == VOTE && !message.reject;
                     if votes {
                         self.members[member].sent_vote = (message.term, message.to);
@@ -99,24 +99,24 @@ impl World {
                         self.after(0, Event::VoterDies { member, boot });
                     }
                 }
-                Wish::SendSnapshot { message, content } => {
+                ProcessEffect::SendSnapshot { message, content } => {
                     let delay_us = 10_000 + self.random.skewed(500_000);
                     self.after(delay_us, Event::SnapshotArrives { from: member, boot, message, content });
                 }
-                Wish::Sync => {
+                ProcessEffect::Sync => {
                     let sync_us = 20 + self.random.skewed(self.members[member].sync_us);
                     self.after(sync_us, Event::Synced { member, boot });
                 }
-                Wish::Members(members) => self.members_changed(member, &members),
-                Wish::Role { term, leading, leader } => self.role_changed(member, term, leading, leader),
-                Wish::Committed { index, term, data } => {
+                ProcessEffect::Members(members) => self.members_changed(member, &members),
+                ProcessEffect::Role { term, leading, leader } => self.role_changed(member, term, leading, leader),
+                ProcessEffect::Committed { index, term, data } => {
                     self.oracle_sees(index, term, &data);
                     if self.is_ambushed(&data, true) {
                         dies = true;
                         break;
                     }
                 }
-                Wish::Core(output, applied) => self.core_output(member, output, applied),
+                ProcessEffect::Core(output, applied) => self.core_output(member, output, applied),
             }
         }
         if dies {
@@ -189,7 +189,7 @@ impl World {
         {
             let unreachable = replication::Input::Unreachable { to: message.to };
             if self.random.chance(300) {
-                self.members[from].tell_replica(unreachable);
+                self.members[from].send_to_replica(unreachable);
             }
             return;
         }
@@ -230,9 +230,9 @@ impl World {
             Effect::Respond { call, response } => {
                 self.check_renewal(member, call, &response);
                 self.check_read(member, call, applied);
-                self.send_down(call, Down::Response(response));
+                self.send_down(call, ToCaller::Response(response));
             }
-            Effect::Finish { call, result } => self.send_down(call, Down::Finish(result)),
+            Effect::Finish { call, result } => self.send_down(call, ToCaller::Finish(result)),
             Effect::Halt { reason } => self.oracle.violated("I8", format!("a replica stopped: {reason}")),
             _ => {}
         }

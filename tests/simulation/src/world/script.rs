@@ -9,10 +9,10 @@ use proto::v1::{JobSpec, Role, SubmitJobRequest};
 use super::{Event, Run, World};
 use crate::{call::Origin, member::Member, scenario::Scenario};
 
-/// The interval at which a scenario looks whether its condition holds.
-const LOOK_US: u64 = 20_000;
+/// The interval at which a scenario checks whether its condition holds.
+const POLL_INTERVAL_US: u64 = 20_000;
 /// The longest time that a call or a change of leader may take.
-const PATIENCE_US: u64 = 60_000_000;
+const TIMEOUT_US: u64 = 60_000_000;
 
 /// The end of a scenario by a violation, which the oracle has.
 #[derive(Debug)]
@@ -20,12 +20,12 @@ pub(crate) struct Stopped;
 
 /// The slots at which a leader was killed, before and after their commit.
 #[derive(Debug, Default)]
-pub(crate) struct Ambush {
+pub(crate) struct LeaderKills {
     before: BTreeSet<i64>,
     after: BTreeSet<i64>,
 }
 
-impl Ambush {
+impl LeaderKills {
     pub(crate) fn kills(&self) -> (u64, u64) {
         (self.before.len() as u64, self.after.len() as u64)
     }
@@ -64,7 +64,7 @@ impl World {
                     format!("waited {} s in vain until {what}: {}", limit_us / 1_000_000, self.describe()),
                 );
             }
-            self.pass(LOOK_US)?;
+            self.pass(POLL_INTERVAL_US)?;
         }
         Ok(())
     }
@@ -81,7 +81,7 @@ impl World {
     pub(crate) fn call(&mut self, request: Request) -> Result<(), Stopped> {
         self.clients[0].insist(request, self.now_us);
         self.ask(0);
-        self.until("a call is answered", PATIENCE_US, |world| world.clients[0].operation.is_none())
+        self.until("a call is answered", TIMEOUT_US, |world| world.clients[0].operation.is_none())
     }
 
     /// Makes a call as a worker or else as the first client, and doesn't wait for the answer.
@@ -107,10 +107,10 @@ impl World {
     }
 
     pub(crate) fn make_leader(&mut self, member: usize) -> Result<(), Stopped> {
-        let (to, end_us) = (Some(self.members[member].id), self.now_us + PATIENCE_US);
+        let (to, end_us) = (Some(self.members[member].id), self.now_us + TIMEOUT_US);
         while !self.members[member].leads() && self.now_us < end_us {
             if let Some(leader) = self.members.iter().position(Member::leads) {
-                self.members[leader].tell_replica(replication::Input::TransferLeader { to });
+                self.members[leader].send_to_replica(replication::Input::TransferLeader { to });
                 self.drive_member(leader);
             }
             self.pass(1_000_000)?;
@@ -120,7 +120,7 @@ impl World {
 
     /// Whether a member dies now, because it is the first to propose a slot or to learn of its commit.
     pub(super) fn is_ambushed(&mut self, data: &Bytes, is_committed: bool) -> bool {
-        let Some(Ambush { before, after }) = &mut self.ambush else { return false };
+        let Some(LeaderKills { before, after }) = &mut self.ambush else { return false };
         let commands = proto::entry::decode(data).map(|entry| entry.commands).unwrap_or_default();
         let slot = commands.into_iter().find_map(|command| match command.command? {
             Command::FireSchedule(fire) => fire.slot,

@@ -8,7 +8,7 @@ use scheduler::{Cursor, Instruction, JobFilter};
 use super::{Event, World};
 use crate::member::Member;
 
-const LOOK_US: u64 = 100_000;
+const CHECK_INTERVAL_US: u64 = 100_000;
 /// The fault-free time of coordinators and a worker before a check: by then the worker has renewed.
 const SETTLED_US: u64 = 10_000_000;
 /// A worker is idle for so long at most while something may start there.
@@ -58,7 +58,7 @@ impl Watch {
 
 impl World {
     pub(super) fn watch(&mut self) {
-        self.after(LOOK_US, Event::Watch);
+        self.after(CHECK_INTERVAL_US, Event::Watch);
         let leader = self.calm_leader();
         if leader.is_none() || leader != self.watch.leader {
             self.watch.leader = leader;

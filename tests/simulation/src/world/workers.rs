@@ -13,7 +13,7 @@ use worker_core::{
 
 use super::{Event, World, object_name};
 use crate::{
-    call::{Origin, Up},
+    call::{Origin, ToLeader},
     member::Member,
     network::Node,
     plant::Plant,
@@ -128,7 +128,7 @@ impl World {
             }
             Wanted::Send { stream, message } => {
                 if let Some((_, call)) = self.workers[worker].stream.filter(|(open, _)| *open == stream) {
-                    self.send_up(call, Up::Worker(message));
+                    self.send_up(call, ToLeader::Worker(message));
                 }
             }
             Wanted::SetSession { session, connection, deadline_ms } => {
@@ -139,7 +139,7 @@ impl World {
                 let delay_us = self.random.skewed(2_000_000);
                 let result = if self.random.chance(30) && !matches!(self.workload, Workload::Scripted) {
                     let cause = proto::v1::Cause::StageIn;
-                    Err(worker_core::Failure { cause, detail: "unlucky".to_owned(), retryable: true })
+                    Err(worker_core::AttemptError { cause, detail: "unlucky".to_owned(), retryable: true })
                 } else {
                     Ok(())
                 };
@@ -398,7 +398,7 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
             None => data,
         };
         let proposal = replication::Proposal { id: u64::MAX - self.ghosts, data };
-        self.members[leader].tell_replica(replication::Input::Propose(proposal));
+        self.members[leader].send_to_replica(replication::Input::Propose(proposal));
         self.drive_member(leader);
     }
 }

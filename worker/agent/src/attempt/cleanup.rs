@@ -42,15 +42,15 @@ const F_SETSIG: libc::c_int = 10;
 const SPARES: usize = 256;
 /// The name prefix of fresh spare directories, and how many are made at once.
 const SPARE: &str = "spare-";
-const SOME: usize = 16;
+const SPARE_BATCH: usize = 16;
 /// The idle time after which spare directories are made.
-const IDLE: Duration = Duration::from_millis(100);
+const REFILL_DELAY: Duration = Duration::from_millis(100);
 /// The idle time after which spare directories lose the names and users of their last attempts.
-const REST: Duration = Duration::from_millis(1_500);
+const ANONYMIZE_DELAY: Duration = Duration::from_millis(1_500);
 /// A working directory with at most this many files is emptied and reused.
 const FILES: usize = 16;
 /// The thread wakes no more often than this while there is a lot to do.
-const PAUSE: Duration = Duration::from_millis(20);
+const MIN_WAKE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The nice increment of the thread.
 const BACKGROUND: i32 = 10;
@@ -107,11 +107,11 @@ impl Sweeper {
         thread::Builder::new().name("sweeper".to_owned()).spawn(move || {
             // On Linux this affects only the calling thread, so starting and ending tasks take precedence.
             let _ = rustix::process::nice(BACKGROUND);
-            let mut maker = Some(Maker::new(tasks.clone()));
+            let mut maker = Some(DirectoryMaker::new(tasks.clone()));
             loop {
                 let patience = match (&maker, lock(&kept).iter().any(Spare::is_used)) {
-                    (Some(_), _) => IDLE,
-                    (None, true) => REST,
+                    (Some(_), _) => REFILL_DELAY,
+                    (None, true) => ANONYMIZE_DELAY,
                     (None, false) => Duration::MAX,
                 };
                 let first = match received.recv_timeout(patience) {
@@ -129,7 +129,7 @@ impl Sweeper {
                     Err(RecvTimeoutError::Disconnected) => return,
                 };
                 // The sleep batches work: one wake-up serves many directories.
-                thread::sleep(PAUSE);
+                thread::sleep(MIN_WAKE_INTERVAL);
                 for dirt in std::iter::once(first).chain(received.try_iter()) {
                     if let Err(error) = dirt.clear(&tasks, &kept) {
                         tracing::warn!("can't delete {dirt:?}: {error}");
@@ -196,20 +196,20 @@ fn lock(spares: &Mutex<Vec<Spare>>) -> MutexGuard<'_, Vec<Spare>> {
     spares.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Makes directories for attempts to come, until there are enough: from then on those that were used come back.
-struct Maker {
+/// Creates directories for future attempts until there are enough. After that, used directories are recycled.
+struct DirectoryMaker {
     tasks: PathBuf,
     made: usize,
 }
 
-impl Maker {
+impl DirectoryMaker {
     fn new(tasks: PathBuf) -> Self {
         Self { tasks, made: 0 }
     }
 
     /// Makes a batch of spares; returns `None` once there are enough, or on an error.
     fn make_some(mut self, spares: &Mutex<Vec<Spare>>) -> Option<Self> {
-        for _ in 0..SOME {
+        for _ in 0..SPARE_BATCH {
             if lock(spares).len() >= SPARES || self.made >= SPARES {
                 return None;
             }
@@ -395,7 +395,7 @@ mod tests {
             let start = std::time::Instant::now();
             while path.exists() {
                 assert!(start.elapsed() < Duration::from_secs(60), "{path:?} stays");
-                thread::sleep(PAUSE);
+                thread::sleep(MIN_WAKE_INTERVAL);
             }
         };
         for directory in [&first, &second] {
@@ -472,7 +472,7 @@ mod tests {
         fs::create_dir_all(tasks.path().join("spare-3").join(WORK)).unwrap();
         fs::write(tasks.path().join("spare-3").join(WORK).join("left"), "").unwrap();
         let spares = Mutex::default();
-        let mut maker = Some(Maker::new(tasks.path().to_owned()));
+        let mut maker = Some(DirectoryMaker::new(tasks.path().to_owned()));
         while let Some(more) = maker.take() {
             maker = more.make_some(&spares);
         }

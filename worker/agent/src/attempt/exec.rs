@@ -37,11 +37,11 @@ const COMMANDS_OF_CALLER: usize = 16;
 const NODE_COMMANDS: usize = 256;
 const COMMANDS_IN_NODE: usize = 64;
 /// The pause before a node is told to repeat a start that came before its target's own.
-const EARLY: Duration = Duration::from_millis(200);
+const EARLY_START_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Closed commands that are remembered, so that a late repeat of a start runs nothing.
 const CLOSED: usize = 1_024;
-/// A command whose caller is silent for so long is killed.
-const SILENCE: Duration = Duration::from_secs(60);
+/// A command is killed when its caller has been silent for this long.
+const CALLER_TIMEOUT: Duration = Duration::from_secs(60);
 /// A step that has waited so long is answered as pending.
 const HOLD: Duration = Duration::from_secs(4);
 
@@ -100,7 +100,7 @@ impl Execs {
 
     /// Kills the commands whose callers are gone.
     pub fn expire(&mut self) {
-        let silent = self.commands.iter().filter(|(_, command)| command.heard.elapsed() >= SILENCE);
+        let silent = self.commands.iter().filter(|(_, command)| command.heard.elapsed() >= CALLER_TIMEOUT);
         let names: Vec<Name> = silent.map(|(name, _)| name.clone()).collect();
         for name in names {
             self.close(name);
@@ -167,7 +167,7 @@ impl Execs {
 
 /// Has the caller repeat a start soon, because the node that it wants to enter has no process yet.
 pub async fn put_off(order: ExecOrder, answers: mpsc::UnboundedSender<WorkerMessage>) {
-    sleep(EARLY).await;
+    sleep(EARLY_START_RETRY_DELAY).await;
     answer(&answers, order.call, exec_answer::Result::Response(pending()));
 }
 

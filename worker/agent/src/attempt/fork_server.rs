@@ -13,7 +13,7 @@ use std::{
 use bytes::Bytes;
 use prost::Message;
 use proto::v1::{JobSpec, LocalFile, Resources};
-use worker_core::Failure;
+use worker_core::AttemptError;
 use worker_keeper::protocol::{Room, SetForkServer};
 
 use crate::{
@@ -27,7 +27,7 @@ use crate::{
 pub const FOLDER: &str = "servers";
 const LOG: &str = "server.log";
 /// Variables that differ between tasks or jobs, and so are left out of a server's environment.
-const OWN: [&[u8]; 2] = [b"MILLGRID_ENTRY=", b"MILLGRID_CALLS="];
+const PER_TASK_VARIABLES: [&[u8]; 2] = [b"MILLGRID_ENTRY=", b"MILLGRID_CALLS="];
 
 /// A server that a task could use.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,7 +59,8 @@ impl ForkServer {
         let wanted = spec.fork_server.as_ref()?;
         let file = |path: &String| spec.files.iter().find(|file| file.path == *path).cloned();
         let files = wanted.files.iter().map(file).collect::<Option<Vec<LocalFile>>>()?;
-        let env: Vec<Bytes> = env.into_iter().filter(|entry| !OWN.iter().any(|name| entry.starts_with(name))).collect();
+        let env: Vec<Bytes> =
+            env.into_iter().filter(|entry| !PER_TASK_VARIABLES.iter().any(|name| entry.starts_with(name))).collect();
         let mut hasher = blake3::Hasher::new();
         let mut add = |part: &[u8]| {
             hasher.update(&(part.len() as u64).to_le_bytes()).update(part);
@@ -100,7 +101,7 @@ impl ForkServer {
     }
 
     /// Puts the server's files where it will be started, unless they are there.
-    pub async fn settle(&self, state_dir: &Path, blobs: &Blobs) -> Result<(), Failure> {
+    pub async fn settle(&self, state_dir: &Path, blobs: &Blobs) -> Result<(), AttemptError> {
         let folder = self.folder(state_dir);
         if folder.exists() {
             return Ok(());

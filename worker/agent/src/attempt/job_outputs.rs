@@ -6,7 +6,7 @@ use proto::{
     v1::{Cause, IndexRange, Input, ListOutputsRequest, OutputObject, job_service_client::JobServiceClient},
 };
 use tonic::metadata::MetadataValue;
-use worker_core::{Failure, Key};
+use worker_core::{AttemptError, Key};
 
 use crate::{
     attempt::prepare::staging,
@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Manifests that are read from S3 at once.
-const MANIFESTS_AT_ONCE: usize = 16;
+const MAX_CONCURRENT_MANIFESTS: usize = 16;
 
 /// A parsed `job:` source.
 #[derive(Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub async fn resolve(
     stage: &Stage,
     task: Key,
     inputs: Vec<Input>,
-) -> Result<Vec<ResolvedInput>, Failure> {
+) -> Result<Vec<ResolvedInput>, AttemptError> {
     let mut resolved = Vec::with_capacity(inputs.len());
     for Input { source, path } in inputs {
         match source.strip_prefix("job:") {
@@ -52,8 +52,8 @@ pub async fn resolve(
     Ok(resolved)
 }
 
-fn missing(source: &str, problem: &str) -> Failure {
-    Failure { cause: Cause::StageIn, detail: format!("{source}: {problem}"), retryable: false }
+fn missing(source: &str, problem: &str) -> AttemptError {
+    AttemptError { cause: Cause::StageIn, detail: format!("{source}: {problem}"), retryable: false }
 }
 
 fn parse(text: &str) -> Option<Source<'_>> {
@@ -70,7 +70,7 @@ async fn list(
     stage: &Stage,
     source: &str,
     wanted: &Source<'_>,
-) -> Result<Vec<OutputObject>, Failure> {
+) -> Result<Vec<OutputObject>, AttemptError> {
     let name: MetadataValue<_> = attempt_text(&task.into()).parse().expect("digits and dots");
     let mut objects = Vec::new();
     let mut request = ListOutputsRequest {
@@ -89,7 +89,7 @@ async fn list(
         objects.extend(page.objects);
         let stored = stream::iter(page.stored)
             .map(|stored| async move { stage.stored_outputs(&stored).await })
-            .buffered(MANIFESTS_AT_ONCE)
+            .buffered(MAX_CONCURRENT_MANIFESTS)
             .try_concat();
         objects.extend(stored.await.map_err(|failure| staging(Cause::StageIn, failure))?);
         if page.next_page_token.is_empty() {

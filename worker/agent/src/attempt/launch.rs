@@ -43,7 +43,7 @@ const INSERTED_BYTES: usize = 2 << 20;
 
 /// A grant that can't be carried out.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Malformed {
+pub enum GrantError {
     /// An unknown placeholder, which should have been rejected at submission.
     #[error("the placeholder `{{{0}}}` has no value")]
     Placeholder(String),
@@ -175,7 +175,7 @@ impl Plan {
         scratch: &Path,
         script: Option<&Path>,
         room: Option<&TaskUser>,
-    ) -> Result<Launch, Malformed> {
+    ) -> Result<Launch, GrantError> {
         let expand = |text: &Text| match text {
             Text::Fixed(bytes) => Ok(bytes.clone()),
             Text::Template(template) => values.expand(template).map(Bytes::from),
@@ -191,11 +191,11 @@ impl Plan {
             argv.push(expand(text)?);
         }
         if argv.is_empty() && self.spec().image.is_none() {
-            return Err(Malformed::NoCommand);
+            return Err(GrantError::NoCommand);
         }
         let task = values.task;
         let Resources { cpu_milli, memory_mib, gpus, .. } = task.resources;
-        let own = self.environment.iter().map(expand).collect::<Result<Vec<Bytes>, Malformed>>()?;
+        let own = self.environment.iter().map(expand).collect::<Result<Vec<Bytes>, GrantError>>()?;
         let mut env = Vec::with_capacity(self.inherited.len() + own.len() + 15);
         env.extend(self.inherited.iter().cloned());
         env.extend(room.map(TaskUser::environment).unwrap_or_default());
@@ -231,7 +231,7 @@ impl Plan {
     }
 
     /// The job's outputs with this task's values.
-    pub fn outputs(&self, values: &Values<'_>) -> Result<Vec<Output>, Malformed> {
+    pub fn outputs(&self, values: &Values<'_>) -> Result<Vec<Output>, GrantError> {
         let expand = |output: &Output| {
             Ok(Output {
                 glob: values.expand_glob(&output.glob)?,
@@ -246,7 +246,7 @@ impl Plan {
 
     /// The output prefixes of the task's previous attempt; none for the first. A prefix that isn't unique to the task
     /// is returned empty, since objects below it may belong to other tasks.
-    pub fn former_prefixes(&self, task: &Task) -> Result<Vec<String>, Malformed> {
+    pub fn former_prefixes(&self, task: &Task) -> Result<Vec<String>, GrantError> {
         if task.key.attempt < 2 || self.spec().outputs.is_empty() {
             return Ok(Vec::new());
         }
@@ -277,7 +277,7 @@ impl Plan {
     }
 
     /// The job's inputs with this task's values.
-    pub fn inputs(&self, values: &Values<'_>) -> Result<Vec<Input>, Malformed> {
+    pub fn inputs(&self, values: &Values<'_>) -> Result<Vec<Input>, GrantError> {
         let expand =
             |input: &Input| Ok(Input { source: values.expand(&input.source)?, path: values.expand(&input.path)? });
         self.spec().inputs.iter().map(expand).collect()
@@ -323,26 +323,26 @@ pub struct Values<'a> {
 
 impl<'a> Values<'a> {
     /// Reads the task's row.
-    pub fn new(task: &'a Task) -> Result<Self, Malformed> {
-        let row = client::row::Row::parse(&task.row).map_err(|error| Malformed::Row(error.to_string()))?;
+    pub fn new(task: &'a Task) -> Result<Self, GrantError> {
+        let row = client::row::Row::parse(&task.row).map_err(|error| GrantError::Row(error.to_string()))?;
         Ok(Self { task, row, inserted_bytes: AtomicUsize::new(0) })
     }
 
     /// Replaces the placeholders of a text.
-    pub fn expand(&self, text: &str) -> Result<String, Malformed> {
+    pub fn expand(&self, text: &str) -> Result<String, GrantError> {
         self.expand_by(text, |name| self.value(name))
     }
 
     /// Replaces the placeholders of a glob, escaping the values so that they match literally. In the legacy syntax
     /// they are patterns.
-    fn expand_glob(&self, glob: &str) -> Result<String, Malformed> {
+    fn expand_glob(&self, glob: &str) -> Result<String, GrantError> {
         if self.task.job.legacy_syntax {
             return self.expand(glob);
         }
         self.expand_by(glob, |name| self.value(name).map(|value| escaped(&value)))
     }
 
-    fn expand_by(&self, text: &str, value_of: impl Fn(&str) -> Option<String>) -> Result<String, Malformed> {
+    fn expand_by(&self, text: &str, value_of: impl Fn(&str) -> Option<String>) -> Result<String, GrantError> {
         let mut fits = true;
         let value = |name: &str| {
             let value = value_of(name)?;
@@ -353,7 +353,7 @@ impl<'a> Values<'a> {
             true => template::expand_halving(text, value),
             false => template::expand(text, value),
         };
-        expanded.map_err(|name| if fits { Malformed::Placeholder(name) } else { Malformed::TooLong })
+        expanded.map_err(|name| if fits { GrantError::Placeholder(name) } else { GrantError::TooLong })
     }
 
     fn value(&self, name: &str) -> Option<String> {
@@ -417,7 +417,7 @@ mod tests {
         Launcher { inherited, secrets, plans: HashMap::new(), planned_bytes: 0 }.plan(&task.job)
     }
 
-    fn launch(task: &Task, script: Option<&Path>) -> Result<Launch, Malformed> {
+    fn launch(task: &Task, script: Option<&Path>) -> Result<Launch, GrantError> {
         plan(task).launch(&Values::new(task)?, Path::new("/t/work"), Path::new("/t/scratch"), script, None)
     }
 
@@ -451,8 +451,8 @@ mod tests {
             ),
             (r#"{"v":3.10,"id":123456789012345678901234}"#, "{v} {id}", Ok("3.10 123456789012345678901234")),
             ("", "{task.id}", Ok("1000000410015546")),
-            (r#"{"lr":0.1}"#, "{seed}", Err(Malformed::Placeholder("seed".into()))),
-            ("", "{line}", Err(Malformed::Placeholder("line".into()))),
+            (r#"{"lr":0.1}"#, "{seed}", Err(GrantError::Placeholder("seed".into()))),
+            ("", "{line}", Err(GrantError::Placeholder("line".into()))),
             ("", "{{index}} ${index}", Ok("{index} ${index}")),
             ("", r#"{"a":{"b":1}}"#, Ok(r#"{"a":{"b":1}}"#)),
             ("", "${X:-${HOME}}", Ok("${X:-${HOME}}")),
@@ -467,7 +467,7 @@ mod tests {
     fn a_long_row_is_not_multiplied_without_bound() {
         let row = format!("\"{}\"", "x".repeat(100_000));
         for (count, repeats, expected) in
-            [(4, 4, None), (1, 100, Some(Malformed::TooLong)), (100, 1, Some(Malformed::TooLong))]
+            [(4, 4, None), (1, 100, Some(GrantError::TooLong)), (100, 1, Some(GrantError::TooLong))]
         {
             let spec = JobSpec { command: vec!["{line}".repeat(repeats); count], ..JobSpec::default() };
             assert_eq!(launch(&task(spec, &row), None).err(), expected);
@@ -528,6 +528,6 @@ mod tests {
             let launch = launch(&task(spec, ""), Some(Path::new("/t/script"))).unwrap();
             assert_eq!(words(&launch.argv), expected);
         }
-        assert_eq!(launch(&task(JobSpec::default(), ""), None), Err(Malformed::NoCommand));
+        assert_eq!(launch(&task(JobSpec::default(), ""), None), Err(GrantError::NoCommand));
     }
 }

@@ -12,21 +12,21 @@ use proto::{
     v1::{Cause, Output},
 };
 use rustix::fs::{AtFlags, unlinkat};
-use worker_core::{Failure, Key, Task};
+use worker_core::{AttemptError, Key, Task};
 
 use crate::{
     attempt::{
         cleanup::{SCRIPT, Sweeper, WORK},
         fork_server::ForkServer,
         job_outputs,
-        launch::{Launch, Malformed, Plan, Values},
+        launch::{GrantError, Launch, Plan, Values},
     },
     environment::{Environment, Environments, Request},
     files,
     image::Pulled,
     isolation::task_user::TaskUser,
     node::Place,
-    session::{blobs::Blobs, connection::Coordinators, session_record::Grounds},
+    session::{blobs::Blobs, connection::Coordinators, session_record::SessionRecord},
     stage::{Stage, StageFailure},
 };
 
@@ -38,7 +38,7 @@ pub struct AttemptPaths {
     /// The attempt's scratch directory, should it ask for one.
     pub scratch: PathBuf,
     /// The location of the grid's own S3 objects, which no attempt may access.
-    pub grounds: Grounds,
+    pub grounds: SessionRecord,
     /// The attempt's user and home, if it doesn't run as the worker.
     pub room: Option<TaskUser>,
 }
@@ -64,8 +64,8 @@ pub struct Ready {
     pub not_reused: String,
 }
 
-impl From<Malformed> for Failure {
-    fn from(malformed: Malformed) -> Self {
+impl From<GrantError> for AttemptError {
+    fn from(malformed: GrantError) -> Self {
         Self { cause: Cause::StageIn, detail: malformed.to_string(), retryable: false }
     }
 }
@@ -85,7 +85,7 @@ pub fn is_plain(plan: &Plan) -> bool {
 
 impl AttemptPaths {
     /// Gives the task what was made for it, once that is complete.
-    fn hand_over(&self, task: &Task) -> Result<(), Failure> {
+    fn hand_over(&self, task: &Task) -> Result<(), AttemptError> {
         let scratch = (task.resources.scratch_gib > 0).then_some(self.scratch.as_path());
         let done = self.room.as_ref().map_or(Ok(()), |room| room.hand_over(&self.directory, scratch));
         done.map_err(|error| system("give the task its directory", &error))
@@ -93,7 +93,7 @@ impl AttemptPaths {
 }
 
 /// Makes the directory and the script, and says how to start the task.
-pub fn make(task: &Task, plan: &Plan, places: &AttemptPaths, sweeper: &Sweeper) -> Result<Ready, Failure> {
+pub fn make(task: &Task, plan: &Plan, places: &AttemptPaths, sweeper: &Sweeper) -> Result<Ready, AttemptError> {
     let values = Values::new(task)?;
     let work = places.directory.join(WORK);
     let is_bare = is_plain(plan) && plan.spec().script.is_empty() && task.resources.scratch_gib == 0;
@@ -140,7 +140,7 @@ pub async fn fetch(
     blobs: &Blobs,
     grid: &Arc<Coordinators>,
     server: Option<(&ForkServer, &Path)>,
-) -> Result<(), Failure> {
+) -> Result<(), AttemptError> {
     let work = places.directory.join(WORK);
     if let Some((server, state_dir)) = server {
         server.settle(state_dir, blobs).await?;
@@ -200,7 +200,7 @@ pub async fn environment(
     blobs: &Blobs,
     environments: &Environments,
     ready: &mut Ready,
-) -> Result<(), Failure> {
+) -> Result<(), AttemptError> {
     let (spec, image) = (plan.spec(), ready.image.as_deref());
     let Some(wanted) = &spec.python_environment else { return Ok(()) };
     let request = Request { task, spec, wanted, places, image, stage, blobs };
@@ -209,11 +209,11 @@ pub async fn environment(
 }
 
 /// A failure of staging as the cause of an attempt's end.
-pub fn staging(cause: Cause, failure: StageFailure) -> Failure {
-    Failure { cause, detail: failure.detail, retryable: failure.retryable }
+pub fn staging(cause: Cause, failure: StageFailure) -> AttemptError {
+    AttemptError { cause, detail: failure.detail, retryable: failure.retryable }
 }
 
 /// A retryable failure of this machine; another worker may do better.
-pub fn system(what: &str, error: &io::Error) -> Failure {
-    Failure { cause: Cause::StageIn, detail: format!("the worker can't {what}: {error}"), retryable: true }
+pub fn system(what: &str, error: &io::Error) -> AttemptError {
+    AttemptError { cause: Cause::StageIn, detail: format!("the worker can't {what}: {error}"), retryable: true }
 }

@@ -23,7 +23,7 @@ pub struct Record {
     /// `STATE_DIR/tasks/JOB.ORDINAL.ATTEMPT`.
     pub directory: PathBuf,
     /// The facts that a restarted agent needs; they go to the keeper with the process.
-    pub memo: Memo,
+    pub memo: AttemptMemo,
     /// The launch: made by the preparation, taken by the start.
     pub launch: Option<Launch>,
     /// The user and sandbox of a task with an image; also taken by the start.
@@ -67,7 +67,7 @@ pub enum Calls {
 
 impl Record {
     /// A record for an attempt that is not prepared yet.
-    pub fn new(directory: PathBuf, memo: Memo) -> Self {
+    pub fn new(directory: PathBuf, memo: AttemptMemo) -> Self {
         let scratch = memo.resources.is_some_and(|resources| resources.scratch_gib > 0);
         Self {
             directory,
@@ -116,7 +116,7 @@ pub enum Logs {
 
 /// Facts about an attempt that the keeper stores with its process, for a restarted agent.
 #[derive(Clone, PartialEq, Message)]
-pub struct Memo {
+pub struct AttemptMemo {
     /// The resources that the attempt occupies.
     #[prost(message, optional, tag = "1")]
     pub resources: Option<v1::Resources>,
@@ -176,7 +176,7 @@ pub struct Memo {
     pub is_idle: bool,
 }
 
-impl Memo {
+impl AttemptMemo {
     /// Whether the attempt with this key is a node of a multi-node job other than node 0.
     pub fn is_later_node(&self, key: Key) -> bool {
         self.nodes > 0 && key.ordinal > 0
@@ -217,11 +217,11 @@ mod tests {
             (Some("own/"), false, true, ""),
             (Some("earlier/"), true, true, "earlier/"),
         ] {
-            let memo = Memo {
+            let memo = AttemptMemo {
                 outputs: vec![v1::Output { prefix: "own/".into(), ..v1::Output::default() }],
                 former: former.into_iter().map(str::to_owned).collect(),
                 streams_alone: vec![streams_alone],
-                ..Memo::default()
+                ..AttemptMemo::default()
             };
             assert_eq!(memo.taken_over(has_exited).former, [aborted], "{former:?} {streams_alone} {has_exited}");
         }

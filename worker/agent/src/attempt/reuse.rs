@@ -11,18 +11,18 @@ use proto::{
     limits,
     v1::{Cause, JobSpec, Manifest},
 };
-use worker_core::{Failure, Input, Task};
+use worker_core::{AttemptError, Input, Task};
 
 use crate::{
     attempt::{
         job_outputs,
-        launch::{Malformed, Plan, Values},
+        launch::{GrantError, Plan, Values},
         prepare::staging,
-        secrets::Vault,
+        secrets::SecretSources,
     },
     core_loop::Event,
-    image::Wanted,
-    session::{connection::Coordinators, session_record::Grounds},
+    image::ImageRequest,
+    session::{connection::Coordinators, session_record::SessionRecord},
     stage::{InputVersion, ResolvedOutput, Stage, UploadLabels},
 };
 
@@ -37,17 +37,17 @@ pub struct Lookup {
     /// The plan of the attempt's job.
     pub plan: Arc<Plan>,
     /// The job's image, shared with the preparation.
-    pub image: Option<Arc<Wanted>>,
+    pub image: Option<Arc<ImageRequest>>,
     /// Access to S3; the look-up narrows it to the owner's rights.
     pub stage: Stage,
     /// The coordinators, which know the outputs of other jobs, and who may have which secret.
     pub grid: Arc<Coordinators>,
     /// The source of the values of secrets, which are part of the environment.
-    pub vault: Vault,
+    pub vault: SecretSources,
     /// The labels for the copies of outputs.
     pub labels: UploadLabels,
     /// The location of the grid's own objects, and whether owners are limited to their folders.
-    pub grounds: Grounds,
+    pub grounds: SessionRecord,
 }
 
 /// The versions of a task's inputs that may change while its spec stays the same.
@@ -105,8 +105,8 @@ impl Lookup {
         prepared
     }
 
-    async fn versions(&self) -> Result<Versions, Failure> {
-        let Self { task, plan, stage, grid, vault, grounds: Grounds { grid_prefix, .. }, .. } = self;
+    async fn versions(&self) -> Result<Versions, AttemptError> {
+        let Self { task, plan, stage, grid, vault, grounds: SessionRecord { grid_prefix, .. }, .. } = self;
         let inputs = job_outputs::resolve(grid, stage, task.key, plan.inputs(&Values::new(task)?)?).await?;
         let inputs = stage.versions(inputs, grid_prefix).await.map_err(|failure| staging(Cause::StageIn, failure))?;
         let opened = vault.open(grid, task.key, plan.spec()).await?;
@@ -117,7 +117,7 @@ impl Lookup {
         Ok(Versions { inputs, secrets: opened.variables, image })
     }
 
-    async fn recall(&self, key: &[u8]) -> Result<Option<Manifest>, Failure> {
+    async fn recall(&self, key: &[u8]) -> Result<Option<Manifest>, AttemptError> {
         let (outputs, current_staging) =
             (self.plan.outputs(&Values::new(&self.task)?)?, self.plan.spec().current_staging);
         let outputs: Vec<_> = outputs.iter().map(|output| ResolvedOutput::new(output, current_staging)).collect();
@@ -134,7 +134,7 @@ fn with_reason(mut prepared: Event, mut reason: String) -> Event {
     prepared
 }
 
-fn key(cluster: &str, task: &Task, versions: &Versions) -> Result<Bytes, Malformed> {
+fn key(cluster: &str, task: &Task, versions: &Versions) -> Result<Bytes, GrantError> {
     let mut hasher = blake3::Hasher::new_derive_key("millgrid 2026-12-25 key of a task with reuse");
     let mut add = |part: &[u8]| _ = hasher.update(&(part.len() as u64).to_le_bytes()).update(part);
     for text in [cluster, &task.job.owner, std::env::consts::ARCH, &task.index.to_string(), &task.row] {
@@ -158,7 +158,7 @@ fn key(cluster: &str, task: &Task, versions: &Versions) -> Result<Bytes, Malform
 
 /// The spec without what can't change a successful task's outputs. A field that isn't named here is part of the key, so a new
 /// one is safe by default, unless it is a name for something that changes: that belongs in [`Versions`] too.
-fn significant_spec(task: &Task) -> Result<JobSpec, Malformed> {
+fn significant_spec(task: &Task) -> Result<JobSpec, GrantError> {
     let (mut spec, values) = (task.job.spec.clone().unwrap_or_default(), Values::new(task)?);
     (spec.name, spec.labels, spec.priority, spec.parent, spec.grant) = Default::default();
     (spec.resources, spec.alternatives, spec.licenses, spec.max_running, spec.max_failures) = Default::default();

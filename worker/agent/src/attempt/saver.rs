@@ -12,7 +12,7 @@ use worker_core::Key;
 
 use crate::stage::{
     checkpoint::{Checkpoints, Folder},
-    progress::{self, Works},
+    progress::{self, StagingTracker},
 };
 
 /// The activity that `explain` shows for a slow or failing save.
@@ -32,7 +32,7 @@ impl Saver {
     /// Starts on `runtime`; the first save is one interval from now.
     pub fn start(
         runtime: &Handle,
-        works: Works,
+        works: StagingTracker,
         key: Key,
         checkpoints: Checkpoints,
         folder: Folder,

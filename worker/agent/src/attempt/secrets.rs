@@ -10,16 +10,16 @@ use proto::{
     secrets::Source,
     v1::{Cause, CheckSecretsRequest, JobSpec, worker_session_service_client::WorkerSessionServiceClient},
 };
-use worker_core::{Failure, Key};
+use worker_core::{AttemptError, Key};
 
 use crate::{config::Config, files, outage, parameters::Parameters, session::connection::Coordinators};
 
 /// The most bytes of a value; the kernel limits the size of a process's environment.
-const MOST_BYTES: usize = 64 << 10;
+const MAX_BYTES: usize = 64 << 10;
 
 /// The sources of this worker's secrets.
 #[derive(Debug, Clone)]
-pub struct Vault {
+pub struct SecretSources {
     directory: PathBuf,
     parameters: Arc<Parameters>,
 }
@@ -33,14 +33,14 @@ pub struct Opened {
     pub registry: Option<String>,
 }
 
-impl Vault {
+impl SecretSources {
     /// A vault with the configured sources.
     pub fn new(config: &Config) -> Self {
         Self { directory: config.secrets_dir.clone(), parameters: Arc::clone(&config.parameters) }
     }
 
     /// The secrets of a task, if the grid says that it may have them.
-    pub async fn open(&self, grid: &Coordinators, task: Key, spec: &JobSpec) -> Result<Opened, Failure> {
+    pub async fn open(&self, grid: &Coordinators, task: Key, spec: &JobSpec) -> Result<Opened, AttemptError> {
         let mut opened = Opened::default();
         let of_image = spec.image.as_ref().map(|image| &image.secret).filter(|source| !source.is_empty());
         if spec.secrets.is_empty() && of_image.is_none() {
@@ -59,8 +59,8 @@ impl Vault {
         Ok(opened)
     }
 
-    async fn value(&self, source: &str) -> Result<String, Failure> {
-        let problem = |(why, retryable): (String, bool)| Failure {
+    async fn value(&self, source: &str) -> Result<String, AttemptError> {
+        let problem = |(why, retryable): (String, bool)| AttemptError {
             cause: Cause::StageIn,
             detail: format!("the secret `{source}`: {why}"),
             retryable,
@@ -87,8 +87,8 @@ impl Vault {
 }
 
 fn checked(value: String) -> Result<String, String> {
-    if value.len() > MOST_BYTES {
-        return Err(format!("the value has {} bytes, and the limit is {MOST_BYTES}", value.len()));
+    if value.len() > MAX_BYTES {
+        return Err(format!("the value has {} bytes, and the limit is {MAX_BYTES}", value.len()));
     }
     if value.contains('\0') {
         return Err("the value contains a zero byte, which an environment variable can't hold".to_owned());

@@ -42,7 +42,7 @@ const CONNECTIONS: usize = 256;
 /// The most open calls of one attempt. A node of a multi-node job has two more for each node.
 pub const CALLS: usize = 128;
 /// A connection without a call is closed after this long; clients reconnect.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The flow-control window and the send buffer of one call, in bytes.
 const WINDOW: u32 = 64 << 10;
 /// The window of the whole connection to a coordinator: far more than one task can fill, so that a task that doesn't
@@ -56,7 +56,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub type Admission = oneshot::Sender<Option<watch::Receiver<()>>>;
 
 /// The state that all connections share.
-struct Inside {
+struct ProxyState {
     secrets: Secrets,
     grid: Coordinators,
     events: mpsc::UnboundedSender<Event>,
@@ -79,11 +79,15 @@ pub fn serve(
     let grid = Coordinators::new(config, spread)?.with_window(WINDOW, ALL_WINDOWS);
     let _context = runtime.enter();
     let connections = CONNECTIONS + if config.multi_node { proto::limits::NODES as usize } else { 0 };
-    runtime.spawn(accept(UnixListener::from_std(listener)?, Arc::new(Inside { secrets, grid, events }), connections));
+    runtime.spawn(accept(
+        UnixListener::from_std(listener)?,
+        Arc::new(ProxyState { secrets, grid, events }),
+        connections,
+    ));
     Ok(())
 }
 
-async fn accept(listener: UnixListener, inside: Arc<Inside>, connections: usize) {
+async fn accept(listener: UnixListener, inside: Arc<ProxyState>, connections: usize) {
     let room = Arc::new(Semaphore::new(connections));
     while let Ok(permit) = Arc::clone(&room).acquire_owned().await {
         match listener.accept().await {
@@ -100,7 +104,7 @@ async fn accept(listener: UnixListener, inside: Arc<Inside>, connections: usize)
 }
 
 /// Serves one connection until its task closes it, or has had no call open for a while.
-async fn carry(stream: UnixStream, inside: Arc<Inside>, _permit: OwnedSemaphorePermit) {
+async fn carry(stream: UnixStream, inside: Arc<ProxyState>, _permit: OwnedSemaphorePermit) {
     // Each open call holds a clone, so the reference count shows whether the connection is idle.
     let open = Arc::new(());
     let counted = Arc::clone(&open);
@@ -120,7 +124,7 @@ async fn carry(stream: UnixStream, inside: Arc<Inside>, _permit: OwnedSemaphoreP
     let idle = || Arc::strong_count(&open) == 2;
     let mut was_idle = false;
     loop {
-        match timeout(IDLE / 2, connection.as_mut()).await {
+        match timeout(IDLE_TIMEOUT / 2, connection.as_mut()).await {
             Ok(_) => return,
             Err(_) if idle() && was_idle => break,
             Err(_) => was_idle = idle(),
@@ -128,10 +132,10 @@ async fn carry(stream: UnixStream, inside: Arc<Inside>, _permit: OwnedSemaphoreP
     }
     connection.as_mut().graceful_shutdown();
     // A call that came at the last moment is still answered.
-    let _ = timeout(IDLE, connection).await;
+    let _ = timeout(IDLE_TIMEOUT, connection).await;
 }
 
-impl Inside {
+impl ProxyState {
     /// Authenticates one call and forwards it to a coordinator.
     async fn answer(&self, request: http::Request<Incoming>, open: Arc<()>) -> Result<http::Response<Body>, Status> {
         let (mut head, body) = request.into_parts();

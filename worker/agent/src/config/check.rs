@@ -83,7 +83,7 @@ fn check_sandbox(keys: &Keys) -> Result<SandboxSettings, Problem> {
 }
 
 /// Obtains a certificate, if a token or an AWS role is configured in place of one.
-fn come_in(keys: &mut Keys) -> Result<Option<joining::Grounds>, Problem> {
+fn come_in(keys: &mut Keys) -> Result<Option<joining::JoinCredentials>, Problem> {
     let text = match (&keys.token, &keys.token_file) {
         (Some(token), None) => Some(token.clone()),
         (None, Some(path)) => Some(read_text(path)?),
@@ -98,11 +98,11 @@ fn come_in(keys: &mut Keys) -> Result<Option<joining::Grounds>, Problem> {
             let wrong = |error: client::NoToken| Problem::Value { key: "token", problem: error.to_string() };
             let token = JoinToken::read(&text).map_err(wrong)?;
             keys.endpoints.get_or_insert_with(|| token.endpoints().to_vec());
-            joining::Grounds::Token(token)
+            joining::JoinCredentials::Token(token)
         }
         (None, Some(Identity::Aws)) => {
             let endpoints = keys.endpoints.clone().ok_or(Problem::Missing("endpoints"))?;
-            joining::Grounds::Aws { endpoints, ca_pem: pem("ca", keys.ca.clone())? }
+            joining::JoinCredentials::Aws { endpoints, ca_pem: pem("ca", keys.ca.clone())? }
         }
         (None, None) => return Ok(None),
     };
@@ -130,7 +130,7 @@ fn bucket_names(names: Vec<String>) -> Result<Vec<String>, Problem> {
 
 /// Reads and checks everything that can be checked without the grid. Also returns the credentials with which the certificate
 /// was obtained; `None` if it was issued by hand.
-pub fn read(flags: &Keys) -> Result<(Config, Option<joining::Grounds>), Problem> {
+pub fn read(flags: &Keys) -> Result<(Config, Option<joining::JoinCredentials>), Problem> {
     let file = flags.config.as_deref().map(read_text).transpose()?;
     let sources = flags.sources(file)?;
     check_all(flags.merged(&sources)?).map_err(|problem| match problem {
@@ -139,7 +139,7 @@ pub fn read(flags: &Keys) -> Result<(Config, Option<joining::Grounds>), Problem>
     })
 }
 
-fn check_all(mut written: Keys) -> Result<(Config, Option<joining::Grounds>), Problem> {
+fn check_all(mut written: Keys) -> Result<(Config, Option<joining::JoinCredentials>), Problem> {
     let grounds = if written.cert.is_none() && written.key.is_none() { come_in(&mut written)? } else { None };
     Ok((check(written)?, grounds))
 }

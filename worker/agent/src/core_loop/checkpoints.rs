@@ -36,7 +36,7 @@ impl Agent {
     }
 
     /// Saves the checkpoints of all running tasks now: the time after their SIGTERM may be too short.
-    pub(super) fn hurry_saves(&self) {
+    pub(super) fn save_checkpoints_now(&self) {
         self.records.values().filter_map(|record| record.saver.as_ref()).for_each(Saver::hurry);
     }
 

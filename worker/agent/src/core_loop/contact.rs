@@ -10,7 +10,7 @@ use worker_keeper::protocol::{Welcome, from_agent, from_keeper};
 
 use super::{Agent, Event, builds::is_build};
 use crate::{
-    attempt::record::{Memo, Record},
+    attempt::record::{AttemptMemo, Record},
     isolation::sandbox,
     keeper::{self, Keeper},
     node,
@@ -48,7 +48,7 @@ impl Agent {
         if self.old_keeper == OldKeeper::InUse {
             tracing::info!("taking no new tasks until those under the keeper of the previous release have ended");
             self.old_keeper = OldKeeper::Paused(Instant::now());
-            self.look_at_disks();
+            self.check_disk_space();
         }
     }
 
@@ -93,7 +93,7 @@ impl Agent {
         self.find_keeper();
     }
 
-    pub(super) fn hear_keeper(&mut self, ready: io::Result<()>) {
+    pub(super) fn handle_keeper_message(&mut self, ready: io::Result<()>) {
         let Some(keeper) = &mut self.keeper else { return };
         let arrived = ready.and_then(|()| keeper.read());
         // Messages that arrived before a read error are still handled.
@@ -134,7 +134,7 @@ impl Agent {
                     // Only the logs of attempts that the core holds are ever needed.
                     let mut exit = if self.core.holds(&key) { self.measured(key, exit, None) } else { exit };
                     if exit.end != End::ExitCode || exit.exit_code != 0 {
-                        self.look_at_disks();
+                        self.check_disk_space();
                         self.blame_for_disk(key, &mut exit);
                     }
                     self.step(Input::Exited { key, exit });
@@ -190,11 +190,11 @@ impl Agent {
         if self.users.is_some() {
             self.pause_for_old_keeper();
         }
-        self.look_at_disks();
+        self.check_disk_space();
         let mut processes = Vec::with_capacity(welcome.processes.len());
         for process in welcome.processes {
             let Some(key) = keeper::core_key(process.key) else { continue };
-            let memo = Memo::read(&process.memo).taken_over(process.exited.is_some());
+            let memo = AttemptMemo::read(&process.memo).taken_over(process.exited.is_some());
             let directory = self.spools.directory(key);
             let saves = memo.checkpoint.is_some() && !memo.is_later_node(key);
             let adopted = Adopted {

@@ -11,7 +11,7 @@ use crate::{
         record::{Calls, Logs},
     },
     files,
-    session::session_record::Grounds,
+    session::session_record::SessionRecord,
     stage::logs::{LeftLog, LogUploads, are_long, hashes},
 };
 
@@ -30,7 +30,7 @@ impl Agent {
     }
 
     /// Takes note of where the grid's own objects of a session are.
-    pub(super) fn stand_on(&mut self, grounds: Grounds) {
+    pub(super) fn stand_on(&mut self, grounds: SessionRecord) {
         if self.grounds != grounds {
             if let Err(error) = grounds.write(&self.config.state_dir) {
                 tracing::warn!("can't save the session for an agent restart: {error}");
@@ -45,7 +45,7 @@ impl Agent {
         if self.uploads.is_some() || self.grounds.session == 0 || self.grounds.grid_prefix.is_empty() {
             return;
         }
-        let Grounds { session, grid_prefix, .. } = self.grounds.clone();
+        let SessionRecord { session, grid_prefix, .. } = self.grounds.clone();
         let _context = self.staging.enter();
         let (uploads, mut uploaded) = LogUploads::new(self.stage.clone(), grid_prefix, session);
         if self.reclaim_ms.is_some() {

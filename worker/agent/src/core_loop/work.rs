@@ -7,7 +7,7 @@ use std::{
 
 use prost::Message;
 use proto::v1::{self, Cause, Manifest};
-use worker_core::{End, Exit, Failure, Input, Key, PublishFailure, Task};
+use worker_core::{AttemptError, End, Exit, Input, Key, PublishFailure, Task};
 use worker_keeper::protocol::{self, from_agent};
 
 use super::{Agent, Event};
@@ -15,11 +15,11 @@ use crate::{
     attempt::{
         cleanup::{STDERR, STDOUT, WORK},
         prepare::{self, AttemptPaths, Ready},
-        record::{Logs, Memo, Record},
+        record::{AttemptMemo, Logs, Record},
         reuse::Lookup,
-        secrets::Vault,
+        secrets::SecretSources,
     },
-    image::Wanted,
+    image::ImageRequest,
     isolation::{
         fixed_path, sandbox,
         task_user::{self, TaskUser},
@@ -27,7 +27,7 @@ use crate::{
     keeper,
     node::{Place, StartTime},
     outage::Limit,
-    stage::{Earlier, ResolvedOutput, StageFailure, UploadLabels},
+    stage::{EarlierUploads, ResolvedOutput, StageFailure, UploadLabels},
 };
 
 /// Up to this many small files or globs are handled inline, which is faster than waking another thread.
@@ -44,10 +44,11 @@ impl Agent {
         let is_shared = plan.spec().fork_server.is_some() || has_environment;
         let room = self.users.as_mut().map(|users| users.room(&task.job.owner, is_shared, &directory)).transpose();
         let user = room.as_ref().ok().and_then(Option::as_ref).map_or(0, TaskUser::user);
-        let memo = Memo { resources: Some(task.resources), index: task.index, user, ..Memo::default() };
-        let memo = Memo { checkpoint: plan.spec().checkpoint.clone(), requeue_exit: plan.spec().requeue_exit, ..memo };
-        let memo = Memo { answers: plan.spec().answers, streams_alone: plan.streams_alone(), ..memo };
-        let memo = Memo { current_staging: plan.spec().current_staging, nodes: plan.spec().nodes, ..memo };
+        let memo = AttemptMemo { resources: Some(task.resources), index: task.index, user, ..AttemptMemo::default() };
+        let memo =
+            AttemptMemo { checkpoint: plan.spec().checkpoint.clone(), requeue_exit: plan.spec().requeue_exit, ..memo };
+        let memo = AttemptMemo { answers: plan.spec().answers, streams_alone: plan.streams_alone(), ..memo };
+        let memo = AttemptMemo { current_staging: plan.spec().current_staging, nodes: plan.spec().nodes, ..memo };
         self.records.insert(key, Record::new(directory.clone(), memo));
         self.spools.open(key);
         let room = match room {
@@ -65,8 +66,8 @@ impl Agent {
             return;
         }
         let (stage, blobs, grid) = (self.stage.clone(), self.blobs.clone(), Arc::clone(&self.grid));
-        let (state_dir, vault) = (self.config.state_dir.clone(), Vault::new(&self.config));
-        let image = Wanted::of(&self.images, &task, &places, &stage, &grid).map(Arc::new);
+        let (state_dir, vault) = (self.config.state_dir.clone(), SecretSources::new(&self.config));
+        let image = ImageRequest::of(&self.images, &task, &places, &stage, &grid).map(Arc::new);
         let has_image = image.is_some();
         let quick = plan.spec().files.len() <= QUICK_FILES && !has_image;
         let lookup = plan.spec().wants_reuse().then(|| self.lookup(&task, image.clone()));
@@ -116,14 +117,14 @@ impl Agent {
         }
     }
 
-    fn lookup(&mut self, task: &Arc<Task>, image: Option<Arc<Wanted>>) -> Lookup {
+    fn lookup(&mut self, task: &Arc<Task>, image: Option<Arc<ImageRequest>>) -> Lookup {
         Lookup {
             image,
             task: Arc::clone(task),
             plan: self.launcher.plan(&task.job),
             stage: self.stage.clone(),
             grid: Arc::clone(&self.grid),
-            vault: Vault::new(&self.config),
+            vault: SecretSources::new(&self.config),
             labels: self.labels(task.key, task.index),
             grounds: self.grounds.clone(),
         }
@@ -155,7 +156,7 @@ impl Agent {
         }
     }
 
-    pub(super) fn keep_ready(&mut self, key: Key, result: Result<Ready, Failure>) -> Result<(), Failure> {
+    pub(super) fn keep_ready(&mut self, key: Key, result: Result<Ready, AttemptError>) -> Result<(), AttemptError> {
         let Ready { launch, image, environment, place, outputs, former, reuse_key, not_reused } = result?;
         if image.is_some() && !self.keeper_knows_images {
             let why = std::io::Error::other("its keeper is of an earlier release; drain the worker and restart both");
@@ -273,7 +274,7 @@ impl Agent {
         let node_start = record.memo.is_later_node(key).then(|| StartTime::of(&record.directory)).flatten();
         let quick = outputs.len() <= QUICK_FILES;
         let upload = async move {
-            let mut earlier = Earlier { former, node_start, ..Earlier::default() };
+            let mut earlier = EarlierUploads { former, node_start, ..EarlierUploads::default() };
             if let Some(streamer) = streamer {
                 earlier.streamed = streamer.finish().await;
             }

@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use proto::{limits::ENVIRONMENT_BUILD_MS, v1::Cause};
 use tokio::sync::oneshot;
-use worker_core::{End, Exit, Failure, Key};
+use worker_core::{AttemptError, End, Exit, Key};
 use worker_keeper::protocol::Spawn;
 
 use super::{
@@ -59,13 +59,13 @@ pub struct Step {
 
 pub(super) enum BuildError {
     /// The fault is not in the job's files, and another attempt may succeed.
-    Worker(Failure),
+    Worker(AttemptError),
     /// uv has failed, and would fail again.
     Job { summary: String, output: Vec<u8> },
 }
 
-impl From<Failure> for BuildError {
-    fn from(failure: Failure) -> Self {
+impl From<AttemptError> for BuildError {
+    fn from(failure: AttemptError) -> Self {
         Self::Worker(failure)
     }
 }
@@ -80,7 +80,7 @@ pub(super) struct Build<'a> {
 
 impl<'a> Build<'a> {
     /// Makes a directory with a copy of the project and of the requirements file.
-    pub async fn unpack(environments: &'a Environments, request: &'a Request<'a>) -> Result<Self, Failure> {
+    pub async fn unpack(environments: &'a Environments, request: &'a Request<'a>) -> Result<Self, AttemptError> {
         let Request { task, spec, places, .. } = request;
         let failed = |error| system("make a directory for the Python environment", &error);
         let (draft, user) = (environments.store.begin().map_err(failed)?, request.user());
@@ -191,7 +191,7 @@ impl<'a> Build<'a> {
         last_of_each(defaults.chain(launch.env.iter().cloned()).chain(fixed.map(Bytes::from)).collect())
     }
 
-    async fn step(&self, program: &Path, arguments: &[String], launch: &Launch) -> Result<Exit, Failure> {
+    async fn step(&self, program: &Path, arguments: &[String], launch: &Launch) -> Result<Exit, AttemptError> {
         let text = |path: &Path| path.to_string_lossy().into_owned();
         let plain = || task_user::around(self.user, self.environments.sandbox.as_ref());
         let mut room = self.request.image.map(|image| image.room.clone()).or_else(plain);

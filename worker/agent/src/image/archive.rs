@@ -8,7 +8,7 @@ use std::{
 use tar::EntryType;
 
 use super::{
-    Failure,
+    ImageError,
     layer::{Change, Frame, Kind, MAX_ENTRIES, MAX_PATH_BYTES, TOO_MANY, normalized, split},
     zstd,
 };
@@ -26,21 +26,21 @@ const BUFFER_BYTES: usize = 256 << 10;
 pub fn parse(archive: impl Read, size: u64, frames: &mut impl Write) -> io::Result<()> {
     let refusal = match send_entries(archive, size, frames) {
         Ok(()) => String::new(),
-        Err(Failure::Io(error)) => return Err(error),
+        Err(ImageError::Io(error)) => return Err(error),
         Err(failure) => failure.to_string().chars().take(1_000).collect(),
     };
     Frame { refusal, ..Frame::default() }.write(frames)?;
     frames.flush()
 }
 
-fn send_entries(archive: impl Read, size: u64, frames: &mut impl Write) -> Result<(), Failure> {
+fn send_entries(archive: impl Read, size: u64, frames: &mut impl Write) -> Result<(), ImageError> {
     let (allowance, is_behind_file) = (Cell::new(MAX_HEADER_BYTES), Cell::new(false));
     let padded = Padded { source: decompressed(archive)?, position: 0, is_behind_file: &is_behind_file };
     let mut archive = tar::Archive::new(Metered { source: padded, allowance: &allowance });
     let mut left = size.saturating_mul(MAX_RATIO).saturating_add(FREE_BYTES);
-    for (number, entry) in (1_u64..).zip(archive.entries().map_err(Failure::Archive)?) {
-        let mut entry = entry.map_err(Failure::Archive)?;
-        let bomb = Failure::Invalid { why: "a layer unpacks to more than 1 GiB and 100 times its size" };
+    for (number, entry) in (1_u64..).zip(archive.entries().map_err(ImageError::Archive)?) {
+        let mut entry = entry.map_err(ImageError::Archive)?;
+        let bomb = ImageError::Invalid { why: "a layer unpacks to more than 1 GiB and 100 times its size" };
         left = left.checked_sub(entry.size().saturating_add(MAX_HEADER_BYTES - allowance.get())).ok_or(bomb)?;
         if number > MAX_ENTRIES {
             return Err(TOO_MANY);
@@ -52,8 +52,8 @@ fn send_entries(archive: impl Read, size: u64, frames: &mut impl Write) -> Resul
             }
             other => {
                 // A whiteout, for example, may have content.
-                if io::copy(&mut entry, &mut io::sink()).map_err(Failure::Archive)? < entry.size() {
-                    return Err(Failure::Archive(io::ErrorKind::UnexpectedEof.into()));
+                if io::copy(&mut entry, &mut io::sink()).map_err(ImageError::Archive)? < entry.size() {
+                    return Err(ImageError::Archive(io::ErrorKind::UnexpectedEof.into()));
                 }
                 other
                     .into_iter()
@@ -77,13 +77,13 @@ fn decompressed<'a>(archive: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
 }
 
 /// The change that an entry makes; `None` for one that is left out.
-fn change(entry: &tar::Entry<'_, impl Read>) -> Result<Option<Change>, Failure> {
+fn change(entry: &tar::Entry<'_, impl Read>) -> Result<Option<Change>, ImageError> {
     let path = normalized(&entry.path_bytes())?;
     let (link, (parent, name)) = (entry.link_name_bytes().unwrap_or_default(), split(&path));
     if let Some(removed) = name.strip_prefix(b".wh.") {
         let (kind, path) = match removed {
             b".wh..opq" => (Kind::Opaque, parent.to_vec()),
-            b"" | b"." => return Err(Failure::entry(&path, "the whiteout names no file")),
+            b"" | b"." => return Err(ImageError::entry(&path, "the whiteout names no file")),
             name => (Kind::Whiteout, normalized(&[parent, b"/", name].concat())?),
         };
         return Ok(Some(Change { kind: kind.into(), path, target: Vec::new() }));
@@ -99,19 +99,19 @@ fn change(entry: &tar::Entry<'_, impl Read>) -> Result<Option<Change>, Failure> 
         EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => (Kind::File, Vec::new()),
         EntryType::Symlink if link.len() < MAX_PATH_BYTES => (Kind::SymbolicLink, link.into_owned()),
         EntryType::Link => (Kind::HardLink, normalized(&link)?),
-        _ => return Err(Failure::entry(&path, "it is not a file, a directory or a valid link")),
+        _ => return Err(ImageError::entry(&path, "it is not a file, a directory or a valid link")),
     };
     Ok(Some(Change { kind: kind.into(), path, target }))
 }
 
-fn send_file(entry: &mut tar::Entry<'_, impl Read>, change: Change, frames: &mut impl Write) -> Result<(), Failure> {
+fn send_file(entry: &mut tar::Entry<'_, impl Read>, change: Change, frames: &mut impl Write) -> Result<(), ImageError> {
     let mut left = entry.size();
     let is_executable = entry.header().mode().unwrap_or_default() & 0o111 != 0;
     let modified_seconds = u32::try_from(entry.header().mtime().unwrap_or_default()).unwrap_or(u32::MAX);
     Frame { change: Some(change), size: left, is_executable, modified_seconds, ..Frame::default() }.write(frames)?;
     loop {
         let mut piece = vec![0_u8; left.min(BUFFER_BYTES as u64) as usize];
-        entry.read_exact(&mut piece).map_err(Failure::Archive)?;
+        entry.read_exact(&mut piece).map_err(ImageError::Archive)?;
         left -= piece.len() as u64;
         Frame { content: piece.into(), ..Frame::default() }.write(frames)?;
         if left == 0 {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use millgrid_aws::{Access, CallError};
 use millgrid_http::download::Origin;
 
-use super::Failure;
+use super::ImageError;
 use crate::recent::Recent;
 
 /// A token is valid for 12 hours. It is replaced long before, so none expires during a pull.
@@ -101,10 +101,11 @@ impl Ecr {
     }
 
     /// The value of `Authorization` for a registry.
-    pub async fn authorization(&self, host: &str) -> Result<String, Failure> {
+    pub async fn authorization(&self, host: &str) -> Result<String, ImageError> {
         let region = region_of(host).or(self.region.as_deref());
-        let token = self.tokens.get(region.unwrap_or_default(), Box::pin(token(region))).await.map_err(Failure::Ecr)?;
-        Ok(format!("Basic {}", token.ok_or(Failure::RoleDenied)?))
+        let token =
+            self.tokens.get(region.unwrap_or_default(), Box::pin(token(region))).await.map_err(ImageError::Ecr)?;
+        Ok(format!("Basic {}", token.ok_or(ImageError::RoleDenied)?))
     }
 }
 

@@ -8,9 +8,9 @@ use proto::image::Digest;
 
 use crate::stage::StageFailure;
 
-/// Each message follows the name of the image.
+/// A failure to provide an image. Each message follows the image's name.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub enum ImageError {
     #[error("this worker can't run images; start it as root")]
     Unable,
     #[error("{why}")]
@@ -28,7 +28,7 @@ pub enum Failure {
     #[error("{host} is not on the public internet; an operator can allow it in the worker's `image_registries`")]
     NotPublic { host: String },
     #[error("can't pull from its registry: {0}")]
-    Registry(download::Failure),
+    Registry(download::DownloadError),
     #[error(transparent)]
     S3(#[from] StageFailure),
     #[error(
@@ -59,7 +59,7 @@ pub enum Failure {
     Io(#[from] io::Error),
 }
 
-impl Failure {
+impl ImageError {
     /// Whether another attempt, perhaps on another worker, may fare better.
     pub fn may_pass(&self) -> bool {
         match self {
@@ -85,19 +85,19 @@ impl Failure {
     }
 }
 
-impl From<download::Failure> for Failure {
-    fn from(failure: download::Failure) -> Self {
+impl From<download::DownloadError> for ImageError {
+    fn from(failure: download::DownloadError) -> Self {
         match failure {
-            download::Failure::Status(status) if status == 404 => Self::NotFound,
-            download::Failure::Status(status) if status == 403 => Self::Denied,
-            download::Failure::Unauthorized { .. } => Self::Denied,
-            download::Failure::NotPublic(host) => Self::NotPublic { host },
+            download::DownloadError::Status(status) if status == 404 => Self::NotFound,
+            download::DownloadError::Status(status) if status == 403 => Self::Denied,
+            download::DownloadError::Unauthorized { .. } => Self::Denied,
+            download::DownloadError::NotPublic(host) => Self::NotPublic { host },
             other => Self::Registry(other),
         }
     }
 }
 
-impl From<rustix::io::Errno> for Failure {
+impl From<rustix::io::Errno> for ImageError {
     fn from(error: rustix::io::Errno) -> Self {
         Self::Io(error.into())
     }

@@ -1,4 +1,4 @@
-//! The images that were resolved lately, by the name of the question that they answer.
+//! A cache of recently resolved images, keyed by request.
 
 use std::{
     collections::VecDeque,
@@ -10,11 +10,11 @@ use super::{lock, manifest::Resolved};
 /// Answers that are kept in memory.
 const MAX_ANSWERS: usize = 256;
 
-/// The least recently used answer is first, and is the next to be forgotten.
+/// Recently resolved images. The least recently used comes first, and is evicted next.
 #[derive(Default)]
-pub struct Known(Mutex<VecDeque<(String, Arc<Resolved>)>>);
+pub struct ResolutionCache(Mutex<VecDeque<(String, Arc<Resolved>)>>);
 
-impl Known {
+impl ResolutionCache {
     pub fn find(&self, name: &str) -> Option<Arc<Resolved>> {
         let mut answers = lock(&self.0);
         let place = answers.iter().rposition(|(known, _)| known == name)?;

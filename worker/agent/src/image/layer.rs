@@ -15,7 +15,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::{
-    Failure,
+    ImageError,
     store::{BLOCK, Draft},
 };
 use crate::files;
@@ -23,8 +23,8 @@ use crate::files;
 const CHANGES: &str = "changes";
 /// The most entries of a layer, and of a whole image.
 pub const MAX_ENTRIES: u64 = 2_000_000;
-pub const TOO_MANY: Failure = Failure::Invalid { why: "it has more than 2,000,000 entries" };
-const FAULTY: Failure = Failure::Invalid { why: "the unpacker of a layer has sent an invalid entry" };
+pub const TOO_MANY: ImageError = ImageError::Invalid { why: "it has more than 2,000,000 entries" };
+const FAULTY: ImageError = ImageError::Invalid { why: "the unpacker of a layer has sent an invalid entry" };
 const MAX_FRAME_BYTES: u32 = 1 << 20;
 /// `PATH_MAX`.
 pub const MAX_PATH_BYTES: usize = 4_096;
@@ -82,7 +82,7 @@ impl Frame {
     }
 
     /// The next frame. A refusal is a failure, and so is the end of the stream.
-    pub fn read(frames: &mut impl Read) -> Result<Self, Failure> {
+    pub fn read(frames: &mut impl Read) -> Result<Self, ImageError> {
         let stopped = |error: io::Error| io::Error::other(format!("the unpacker of a layer has stopped: {error}"));
         let mut length = [0; 4];
         frames.read_exact(&mut length).map_err(stopped)?;
@@ -93,12 +93,12 @@ impl Frame {
         let mut encoded = vec![0_u8; length as usize];
         frames.read_exact(&mut encoded).map_err(stopped)?;
         let frame = Self::decode(Bytes::from(encoded)).map_err(|_| FAULTY)?;
-        if frame.refusal.is_empty() { Ok(frame) } else { Err(Failure::Refused { why: frame.refusal }) }
+        if frame.refusal.is_empty() { Ok(frame) } else { Err(ImageError::Refused { why: frame.refusal }) }
     }
 }
 
 /// Stores what an unpacker sends. The archive may have taken that process over, so each frame is checked.
-pub fn store(mut frames: impl Read, draft: &mut Draft) -> Result<(), Failure> {
+pub fn store(mut frames: impl Read, draft: &mut Draft) -> Result<(), ImageError> {
     let mut changes = BufWriter::new(files::create(&draft.folder.join(CHANGES), 0o600)?);
     for number in 1..=MAX_ENTRIES + 1 {
         let mut frame = Frame::read(&mut frames)?;
@@ -116,7 +116,7 @@ pub fn store(mut frames: impl Read, draft: &mut Draft) -> Result<(), Failure> {
 }
 
 /// Goes through the changes of a stored layer, in the order of its archive.
-pub fn replay(folder: &Path, mut apply: impl FnMut(&Change) -> Result<(), Failure>) -> Result<(), Failure> {
+pub fn replay(folder: &Path, mut apply: impl FnMut(&Change) -> Result<(), ImageError>) -> Result<(), ImageError> {
     let mut changes = BufReader::new(files::open(&folder.join(CHANGES))?);
     while !changes.fill_buf()?.is_empty() {
         let mut length = [0; 2];
@@ -128,7 +128,7 @@ pub fn replay(folder: &Path, mut apply: impl FnMut(&Change) -> Result<(), Failur
     Ok(())
 }
 
-fn checked(change: Change, number: u64) -> Result<Change, Failure> {
+fn checked(change: Change, number: u64) -> Result<Change, ImageError> {
     let (kind, path) = (change.kind(), normalized(&change.path)?);
     if (path.is_empty() && kind != Kind::Opaque) || change.target.len() >= MAX_PATH_BYTES {
         return Err(FAULTY);
@@ -142,7 +142,7 @@ fn checked(change: Change, number: u64) -> Result<Change, Failure> {
     Ok(Change { kind: kind.into(), path, target })
 }
 
-fn store_file(head: &Frame, frames: &mut impl Read, number: u64, draft: &mut Draft) -> Result<(), Failure> {
+fn store_file(head: &Frame, frames: &mut impl Read, number: u64, draft: &mut Draft) -> Result<(), ImageError> {
     let mut file = files::create(&draft.folder.join(number.to_string()), 0o600)?;
     let mut left = head.size;
     loop {
@@ -160,13 +160,13 @@ fn store_file(head: &Frame, frames: &mut impl Read, number: u64, draft: &mut Dra
 }
 
 /// A path relative to the root, without empty parts and `.`; the root itself is empty.
-pub fn normalized(path: &[u8]) -> Result<Vec<u8>, Failure> {
+pub fn normalized(path: &[u8]) -> Result<Vec<u8>, ImageError> {
     if path.len() >= MAX_PATH_BYTES {
-        return Err(Failure::entry(path, "its path is too long"));
+        return Err(ImageError::entry(path, "its path is too long"));
     }
     let parts: Vec<&[u8]> = path.split(|byte| *byte == b'/').filter(|part| !matches!(*part, b"" | b".")).collect();
     if parts.contains(&&b".."[..]) {
-        Err(Failure::entry(path, "its path contains `..`"))
+        Err(ImageError::entry(path, "its path contains `..`"))
     } else {
         Ok(parts.join(&b'/'))
     }

@@ -6,7 +6,7 @@ use proto::image::{Digest, Reference};
 use serde::{Deserialize, de};
 use sha2::{Digest as _, Sha256};
 
-use super::{Failure, source::Source};
+use super::{ImageError, source::Source};
 
 /// Docker's own bound is 125.
 const MAX_LAYERS: usize = 256;
@@ -52,7 +52,7 @@ struct Configuration {
 }
 
 /// Reads the documents of an image, and verifies each against the digest that led to it.
-pub async fn resolve(source: &Source<'_>, reference: &Reference) -> Result<Resolved, Failure> {
+pub async fn resolve(source: &Source<'_>, reference: &Reference) -> Result<Resolved, ImageError> {
     let tag = reference.tag.as_deref();
     let mut content = match (reference.digest, source) {
         (Some(digest), _) => verified(source, "manifests", digest).await?,
@@ -70,9 +70,9 @@ pub async fn resolve(source: &Source<'_>, reference: &Reference) -> Result<Resol
         match parse("manifest", &content)? {
             Manifest { config: Some(config), layers, .. } => {
                 let layers = layers.iter().flatten().map(|layer| Ok((digest_of(layer)?, layer.size())));
-                let layers = layers.collect::<Result<Vec<_>, Failure>>()?;
+                let layers = layers.collect::<Result<Vec<_>, ImageError>>()?;
                 if layers.len() > MAX_LAYERS {
-                    return Err(Failure::Invalid { why: "it has more than 256 layers" });
+                    return Err(ImageError::Invalid { why: "it has more than 256 layers" });
                 }
                 let config = Config::read(&verified(source, "blobs", digest_of(&config)?).await?)?;
                 return Ok(Resolved { digest, layers, config });
@@ -83,32 +83,33 @@ pub async fn resolve(source: &Source<'_>, reference: &Reference) -> Result<Resol
             Manifest { .. } => break,
         }
     }
-    Err(Failure::Invalid { why: "it has no OCI or Docker schema 2 manifest; push it with a newer tool" })
+    Err(ImageError::Invalid { why: "it has no OCI or Docker schema 2 manifest; push it with a newer tool" })
 }
 
-async fn verified(source: &Source<'_>, kind: &str, digest: Digest) -> Result<Vec<u8>, Failure> {
+async fn verified(source: &Source<'_>, kind: &str, digest: Digest) -> Result<Vec<u8>, ImageError> {
     let content = source.content(kind, digest).await?.document().await?;
-    if Digest(Sha256::digest(&content).into()) == digest { Ok(content) } else { Err(Failure::Corrupt(digest)) }
+    if Digest(Sha256::digest(&content).into()) == digest { Ok(content) } else { Err(ImageError::Corrupt(digest)) }
 }
 
 /// The entries of a layout's index with this tag. A layout with a single tag, or none, needs none in the reference.
-fn tagged(mut listed: Vec<Descriptor>, tag: Option<&str>) -> Result<Vec<Descriptor>, Failure> {
+fn tagged(mut listed: Vec<Descriptor>, tag: Option<&str>) -> Result<Vec<Descriptor>, ImageError> {
     if tag.is_none() && listed.iter().all(|one| tag_of(one) == tag_of(&listed[0])) {
         return Ok(listed);
     }
     let (tag, found) = (tag.unwrap_or("latest"), listed.iter().filter_map(tag_of).collect::<Vec<_>>().join(", "));
     listed.retain(|one| tag_of(one) == Some(tag));
-    if listed.is_empty() { Err(Failure::NoMatch { wanted: format!("the tag `{tag}`"), found }) } else { Ok(listed) }
+    if listed.is_empty() { Err(ImageError::NoMatch { wanted: format!("the tag `{tag}`"), found }) } else { Ok(listed) }
 }
 
-fn for_this_machine(listed: &[Descriptor]) -> Result<Digest, Failure> {
+fn for_this_machine(listed: &[Descriptor]) -> Result<Digest, ImageError> {
     let wanted = this_machine();
     let platform = |one: &Descriptor| one.platform().as_ref().map(|its| format!("{}/{}", its.os(), its.architecture()));
     match listed.iter().find(|one| platform(one).is_none_or(|name| name == wanted)) {
         Some(one) => digest_of(one),
-        None => {
-            Err(Failure::NoMatch { wanted, found: listed.iter().filter_map(platform).collect::<Vec<_>>().join(", ") })
-        }
+        None => Err(ImageError::NoMatch {
+            wanted,
+            found: listed.iter().filter_map(platform).collect::<Vec<_>>().join(", "),
+        }),
     }
 }
 
@@ -122,22 +123,25 @@ fn tag_of(descriptor: &Descriptor) -> Option<&str> {
     descriptor.annotations().as_ref()?.get(ANNOTATION_REF_NAME)?.rsplit(':').next()
 }
 
-fn digest_of(descriptor: &Descriptor) -> Result<Digest, Failure> {
-    Digest::parse(descriptor.digest().as_ref()).ok_or(Failure::Invalid { why: "it has a digest that is not a SHA-256" })
+fn digest_of(descriptor: &Descriptor) -> Result<Digest, ImageError> {
+    Digest::parse(descriptor.digest().as_ref())
+        .ok_or(ImageError::Invalid { why: "it has a digest that is not a SHA-256" })
 }
 
 impl Config {
-    fn read(content: &[u8]) -> Result<Self, Failure> {
+    fn read(content: &[u8]) -> Result<Self, ImageError> {
         let Configuration { os, architecture, config } = parse("configuration", content)?;
         let (wanted, found) = (this_machine(), format!("{os}/{architecture}"));
         if found != wanted {
-            return Err(Failure::NoMatch { wanted, found });
+            return Err(ImageError::NoMatch { wanted, found });
         }
         let config = config.unwrap_or_default();
         let lists = [&config.entrypoint, &config.cmd, &config.env].into_iter().flatten().flatten();
         let words = lists.chain(&config.user).chain(&config.working_dir);
         if words.clone().count() > MAX_WORDS || words.map(String::len).sum::<usize>() > MAX_WORD_BYTES {
-            return Err(Failure::Invalid { why: "its command and environment have more than 1024 entries or 128 KiB" });
+            return Err(ImageError::Invalid {
+                why: "its command and environment have more than 1024 entries or 128 KiB",
+            });
         }
         Ok(config)
     }
@@ -153,8 +157,8 @@ impl Config {
     }
 }
 
-pub fn parse<T: de::DeserializeOwned>(what: &'static str, content: &[u8]) -> Result<T, Failure> {
-    serde_json::from_slice(content).map_err(|error| Failure::Document {
+pub fn parse<T: de::DeserializeOwned>(what: &'static str, content: &[u8]) -> Result<T, ImageError> {
+    serde_json::from_slice(content).map_err(|error| ImageError::Document {
         what,
         line: error.line(),
         column: error.column(),

@@ -7,13 +7,13 @@ use proto::v1::JobSpec;
 use rustix::fs::{OFlags, ResolveFlags};
 use worker_keeper::protocol::Alias;
 
-use super::{Failure, manifest::Resolved, root};
+use super::{ImageError, manifest::Resolved, root};
 use crate::{attempt::launch::Launch, files};
 
 /// Docker's default `PATH`, for an image that sets none.
 const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Variables of the worker that describe the machine's own files.
-const OF_MACHINE: [&str; 2] = ["LANG", "MILLGRID_DEV"];
+const MACHINE_VARIABLES: [&str; 2] = ["LANG", "MILLGRID_DEV"];
 const USERS: &str = "etc/passwd";
 const GROUPS: &str = "etc/group";
 /// The most bytes read of an image's user or group file.
@@ -26,14 +26,14 @@ pub struct Account {
 }
 
 /// Looks `USER[:GROUP]` up in a root; `None` for an empty text. A number without an entry has group 0, as with Docker.
-pub fn account(tree: &Path, wanted: &str) -> Result<Option<Account>, Failure> {
+pub fn account(tree: &Path, wanted: &str) -> Result<Option<Account>, ImageError> {
     if wanted.is_empty() {
         return Ok(None);
     }
     let (user, group) = wanted.split_once(':').unwrap_or((wanted, ""));
     let id = |file, name: &str, row: &[String]| {
         let found = number(row.get(2).map_or(name, String::as_str));
-        found.or((name == "root").then_some(0)).ok_or_else(|| Failure::Account { file, name: name.to_owned() })
+        found.or((name == "root").then_some(0)).ok_or_else(|| ImageError::Account { file, name: name.to_owned() })
     };
     let listed = row(tree, USERS, user).unwrap_or_default();
     let group = match group {
@@ -68,7 +68,7 @@ pub fn adapt(
     account: Option<&Account>,
     work: &Path,
     has_home: bool,
-) -> Result<(), Failure> {
+) -> Result<(), ImageError> {
     let config = &image.config;
     let mut words = match spec.image.as_ref().and_then(|wanted| wanted.entrypoint.clone()) {
         Some(program) => vec![program],
@@ -87,13 +87,13 @@ pub fn adapt(
     }
     launch.argv.splice(..0, words.into_iter().map(Bytes::from));
     if launch.argv.is_empty() {
-        return Err(Failure::Invalid { why: "neither it nor the job has a command; pass one after `--`" });
+        return Err(ImageError::Invalid { why: "neither it nor the job has a command; pass one after `--`" });
     }
 
     let is_own = |name: &str| spec.env.contains_key(name) || spec.secrets.contains_key(name);
     let stays = |entry: &Bytes| {
         let name = entry.split(|byte| *byte == b'=').next();
-        OF_MACHINE.into_iter().all(|dropped| name != Some(dropped.as_bytes()) || is_own(dropped))
+        MACHINE_VARIABLES.into_iter().all(|dropped| name != Some(dropped.as_bytes()) || is_own(dropped))
     };
     launch.env.retain(stays);
     let mut variables = vec![PATH.to_owned()];

@@ -15,7 +15,7 @@ use proto::image::{Digest, Location, Reference};
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    Entry, Failure, Images, blocking,
+    Entry, ImageError, Images, blocking,
     manifest::{self, Resolved},
     root,
     source::Source,
@@ -66,7 +66,7 @@ impl<'a> Pull<'a> {
 
     /// Asks the source once for each job, which also checks the job's credentials. While the source is down, its last answer
     /// holds. A registry is not asked again for a digest that it has served with the same access.
-    pub async fn resolve(&self, job: u64) -> Result<Arc<Resolved>, Failure> {
+    pub async fn resolve(&self, job: u64) -> Result<Arc<Resolved>, ImageError> {
         let (known, latest) = (&self.images.resolved, self.answer_name(self.reference.digest));
         let is_final = self.reference.digest.is_some() && matches!(self.source, Source::Registry(_));
         let current = if is_final { latest.clone() } else { format!("{latest}-{job}") };
@@ -102,7 +102,7 @@ impl<'a> Pull<'a> {
     }
 
     /// Reads the image's documents, unless the registry says that its tag hasn't moved since the `latest` answer.
-    async fn ask(&self, latest: Option<Arc<Resolved>>) -> Result<Arc<Resolved>, Failure> {
+    async fn ask(&self, latest: Option<Arc<Resolved>>) -> Result<Arc<Resolved>, ImageError> {
         if let (Source::Registry(registry), None, Some(latest)) = (&self.source, self.reference.digest, latest)
             && registry.digest_of(self.reference.tag.as_deref().unwrap_or("latest")).await? == Some(latest.digest)
         {
@@ -112,7 +112,7 @@ impl<'a> Pull<'a> {
     }
 
     /// The root file system of an image.
-    pub async fn root(&self, image: &Resolved) -> Result<Arc<Entry>, Failure> {
+    pub async fn root(&self, image: &Resolved) -> Result<Arc<Entry>, ImageError> {
         let store = &self.images.store;
         // Room for one layer must not be made by evicting another of the same image.
         let _stored: Vec<_> = image.layers.iter().map(|(digest, _)| store.find(&layer_name(*digest))).collect();
@@ -132,7 +132,7 @@ impl<'a> Pull<'a> {
         .await
     }
 
-    async fn layer(&self, digest: Digest, size: u64) -> Result<Arc<Entry>, Failure> {
+    async fn layer(&self, digest: Digest, size: u64) -> Result<Arc<Entry>, ImageError> {
         let (store, name, location) = (&self.images.store, layer_name(digest), &self.reference.location);
         // A slow registry holds up only the tasks that pull from it.
         let host = if let Location::Registry { host, .. } = location { host.as_str() } else { "" };
@@ -176,13 +176,13 @@ impl<'a> Pull<'a> {
     }
 
     /// No byte of a layer is parsed before all of them match its digest.
-    async fn download(&self, mut draft: Draft, digest: Digest, size: u64) -> Result<Draft, Failure> {
+    async fn download(&self, mut draft: Draft, digest: Digest, size: u64) -> Result<Draft, ImageError> {
         self.images.store.admit(size)?;
         let mut body = self.source.content("blobs", digest).await?;
         let (mut file, mut hash, mut left) = (files::create(&draft.folder.join(ARCHIVE), 0o600)?, Sha256::new(), size);
         let mut transfer = Transfer::start(size);
         while let Some(bytes) = body.more().await? {
-            left = left.checked_sub(bytes.len() as u64).ok_or(Failure::Corrupt(digest))?;
+            left = left.checked_sub(bytes.len() as u64).ok_or(ImageError::Corrupt(digest))?;
             transfer.add(bytes.len() as u64);
             (draft, file, hash) = blocking(move || {
                 draft.reserve(bytes.len() as u64)?;
@@ -193,7 +193,7 @@ impl<'a> Pull<'a> {
             .await?;
         }
         transfer.finish();
-        if left == 0 && Digest(hash.finalize().into()) == digest { Ok(draft) } else { Err(Failure::Corrupt(digest)) }
+        if left == 0 && Digest(hash.finalize().into()) == digest { Ok(draft) } else { Err(ImageError::Corrupt(digest)) }
     }
 }
 
@@ -216,7 +216,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        image::{Settings, ecr::Requester, known::Known, registry::Registries, store::Store},
+        image::{Settings, ecr::Requester, known::ResolutionCache, registry::Registries, store::Store},
         stage::connections::Connections,
     };
 
@@ -230,7 +230,7 @@ mod tests {
             gpu_driver: None,
             registries: Registries::new(&Settings::default(), None),
             store: Store::open(folder.path().join("images"), Some(1)).unwrap(),
-            resolved: Known::default(),
+            resolved: ResolutionCache::default(),
             flights: Mutex::default(),
             unpacking: Arc::new(Semaphore::new(1)),
         };

@@ -12,7 +12,7 @@ use proto::image::Digest;
 use serde::Deserialize;
 
 use super::{
-    Failure, Mirror, Settings,
+    ImageError, Mirror, Settings,
     ecr::{self, Ecr, Requester},
     lock, manifest,
     source::Body,
@@ -72,7 +72,7 @@ impl Registries {
         name: &str,
         credentials: Option<&str>,
         requester: Requester<'_>,
-    ) -> Result<Registry<'a>, Failure> {
+    ) -> Result<Registry<'a>, ImageError> {
         let repository = |(host, name): (&'a str, String)| {
             let login = match credentials {
                 Some(text) => Login::Secret(format!("Basic {}", aws_smithy_types::base64::encode(text))),
@@ -83,7 +83,7 @@ impl Registries {
         };
         let mirror = match credentials {
             Some(text) if text.contains(':') => None,
-            Some(_) => return Err(Failure::Invalid { why: "the secret of --image-secret must hold USER:PASSWORD" }),
+            Some(_) => return Err(ImageError::Invalid { why: "the secret of --image-secret must hold USER:PASSWORD" }),
             None => self.mirrors.iter().find_map(|mirror| mirror.copy_of(host, name)).map(repository),
         };
         Ok(Registry {
@@ -101,7 +101,7 @@ impl Registry<'_> {
     }
 
     /// Asks for `manifests/...` or `blobs/...`. After the mirror's first failure, the registry itself serves the pull.
-    pub async fn get(&self, path: &str) -> Result<Body, Failure> {
+    pub async fn get(&self, path: &str) -> Result<Body, ImageError> {
         let Some(mirror) = self.mirror.as_ref().filter(|_| !self.has_mirror_failed.load(Relaxed)) else {
             return self.upstream.get(path).await;
         };
@@ -113,33 +113,31 @@ impl Registry<'_> {
         self.has_mirror_failed.store(true, Relaxed);
         // Where only the mirror can be reached, its outage is what the task waits for.
         let prefer_outage =
-            |failure: Failure| if failure.may_pass() && of_mirror.outage().is_some() { of_mirror } else { failure };
+            |failure: ImageError| if failure.may_pass() && of_mirror.outage().is_some() { of_mirror } else { failure };
         self.upstream.get(path).await.map_err(prefer_outage)
     }
 
     /// The digest that a tag stands for, by a `HEAD` request, which Docker Hub doesn't count as a pull. `None` if the
     /// registry doesn't tell it that way.
-    pub async fn digest_of(&self, tag: &str) -> Result<Option<Digest>, Failure> {
+    pub async fn digest_of(&self, tag: &str) -> Result<Option<Digest>, ImageError> {
         let repository = self.mirror.as_ref().unwrap_or(&self.upstream);
         let url = repository.url(&format!("manifests/{tag}"));
         match repository.authorized(|options| repository.registries.downloader.head(&url, options)).await {
             Ok(headers) => Ok(headers.get("docker-content-digest").and_then(|text| Digest::parse(text.to_str().ok()?))),
-            Err(failure @ Failure::Registry(download::Failure::Network(_) | download::Failure::Slow))
-                if self.mirror.is_none() =>
-            {
-                Err(failure)
-            }
+            Err(
+                failure @ ImageError::Registry(download::DownloadError::Network(_) | download::DownloadError::Slow),
+            ) if self.mirror.is_none() => Err(failure),
             Err(_) => Ok(None),
         }
     }
 }
 
 impl Repository<'_> {
-    async fn get(&self, path: &str) -> Result<Body, Failure> {
+    async fn get(&self, path: &str) -> Result<Body, ImageError> {
         let url = self.url(path);
         self.authorized(|options| self.begin(&url, options)).await.map_err(|failure| match (failure, &self.login) {
-            (Failure::Denied, Login::Role) => Failure::RoleDenied,
-            (Failure::Denied, Login::Anonymous) if ecr::region_of(self.host).is_some() => Failure::NoRole,
+            (ImageError::Denied, Login::Role) => ImageError::RoleDenied,
+            (ImageError::Denied, Login::Anonymous) if ecr::region_of(self.host).is_some() => ImageError::NoRole,
             (failure, _) => failure,
         })
     }
@@ -150,13 +148,13 @@ impl Repository<'_> {
     }
 
     /// Sends a request, and again if it is challenged. That can happen to any request, since tokens expire during a long pull.
-    async fn authorized<T, F>(&self, request: impl Fn(Options) -> F) -> Result<T, Failure>
+    async fn authorized<T, F>(&self, request: impl Fn(Options) -> F) -> Result<T, ImageError>
     where
-        F: Future<Output = Result<T, download::Failure>>,
+        F: Future<Output = Result<T, download::DownloadError>>,
     {
         let known = lock(&self.authorization).clone();
         let challenge = match request(options(known)).await {
-            Err(download::Failure::Unauthorized { challenge }) => challenge,
+            Err(download::DownloadError::Unauthorized { challenge }) => challenge,
             other => return Ok(other?),
         };
         let authorization = Some(self.answer(&challenge).await?);
@@ -164,7 +162,7 @@ impl Repository<'_> {
         Ok(request(options(authorization)).await?)
     }
 
-    async fn answer(&self, challenge: &str) -> Result<String, Failure> {
+    async fn answer(&self, challenge: &str) -> Result<String, ImageError> {
         let basic = match &self.login {
             Login::Anonymous => None,
             Login::Secret(basic) => Some(basic.clone()),
@@ -172,7 +170,7 @@ impl Repository<'_> {
         };
         let challenges = http_auth::parse_challenges(challenge).unwrap_or_default();
         let Some(bearer) = challenges.iter().find(|one| one.scheme.eq_ignore_ascii_case("bearer")) else {
-            return basic.ok_or(Failure::Denied);
+            return basic.ok_or(ImageError::Denied);
         };
         let parameter = |wanted: &str| {
             bearer
@@ -181,7 +179,7 @@ impl Repository<'_> {
                 .find(|(name, _)| name.eq_ignore_ascii_case(wanted))
                 .map(|(_, value)| value.to_unescaped())
         };
-        let realm = parameter("realm").ok_or(Failure::Denied)?;
+        let realm = parameter("realm").ok_or(ImageError::Denied)?;
         let query = form_urlencoded::Serializer::new(String::new())
             .extend_pairs(parameter("service").map(|service| ("service", service)))
             .append_pair("scope", &format!("repository:{}:pull", self.name))
@@ -189,10 +187,10 @@ impl Repository<'_> {
         let url = format!("{realm}{}{query}", if realm.contains('?') { '&' } else { '?' });
         let answer = self.begin(&url, options(basic)).await?.document().await?;
         let Token { token, access_token } = manifest::parse("registry's token", &answer)?;
-        Ok(format!("Bearer {}", token.or(access_token).ok_or(Failure::Denied)?))
+        Ok(format!("Bearer {}", token.or(access_token).ok_or(ImageError::Denied)?))
     }
 
-    async fn begin(&self, url: &str, options: Options) -> Result<Body, download::Failure> {
+    async fn begin(&self, url: &str, options: Options) -> Result<Body, download::DownloadError> {
         // The reader of a body bounds it, whatever its source is.
         self.registries.downloader.get(url, u64::MAX, options).await.map(Body::Http)
     }

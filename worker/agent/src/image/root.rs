@@ -21,7 +21,7 @@ use rustix::{
 };
 
 use super::{
-    Entry, Failure,
+    Entry, ImageError,
     layer::{self, Change, Kind, MAX_ENTRIES, TOO_MANY, normalized, split},
     store::{BLOCK, Draft},
 };
@@ -40,7 +40,7 @@ pub fn assemble(
     layers: &[Arc<Entry>],
     directory: &str,
     mount_points: &[(PathBuf, bool)],
-) -> Result<(), Failure> {
+) -> Result<(), ImageError> {
     let tree = draft.folder.join(TREE);
     make_folder(&tree)?;
     let mut root = Root { top: files::directory(&tree)?, draft, entries: 0 };
@@ -67,7 +67,7 @@ struct Root<'a> {
 }
 
 impl Root<'_> {
-    fn remove(&mut self, change: &Change) -> Result<(), Failure> {
+    fn remove(&mut self, change: &Change) -> Result<(), ImageError> {
         let (parent, name) = match change.kind() {
             Kind::Whiteout => split(&change.path),
             Kind::Opaque => (&change.path[..], &b"."[..]),
@@ -85,7 +85,7 @@ impl Root<'_> {
         }
     }
 
-    fn add(&mut self, change: &Change, layer: &Path) -> Result<(), Failure> {
+    fn add(&mut self, change: &Change, layer: &Path) -> Result<(), ImageError> {
         if matches!(change.kind(), Kind::Whiteout | Kind::Opaque) {
             return Ok(());
         }
@@ -108,7 +108,7 @@ impl Root<'_> {
         }
     }
 
-    fn link(&mut self, file: &Path, place: &Path) -> Result<(), Failure> {
+    fn link(&mut self, file: &Path, place: &Path) -> Result<(), ImageError> {
         match fs::hard_link(file, place) {
             // Another image may have used up the links of a file that both share.
             Err(error) if error.kind() == ErrorKind::TooManyLinks && !file.is_symlink() => {
@@ -120,7 +120,7 @@ impl Root<'_> {
     }
 
     /// Opens a folder, and makes what is missing of it: archives need not list parents.
-    fn folder(&mut self, path: &[u8]) -> Result<OwnedFd, Failure> {
+    fn folder(&mut self, path: &[u8]) -> Result<OwnedFd, ImageError> {
         let (mut path, mut missing) = (path, Vec::new());
         let mut folder = loop {
             match self.open_folder(path) {
@@ -147,7 +147,7 @@ impl Root<'_> {
         open(&self.top, path, OFlags::DIRECTORY, ResolveFlags::NO_MAGICLINKS)
     }
 
-    fn count(&mut self, bytes: u64) -> Result<(), Failure> {
+    fn count(&mut self, bytes: u64) -> Result<(), ImageError> {
         self.entries += 1;
         if self.entries > MAX_ENTRIES { Err(TOO_MANY) } else { self.draft.reserve(bytes) }
     }
@@ -180,12 +180,12 @@ fn below(folder: &OwnedFd, name: &[u8]) -> PathBuf {
 }
 
 /// An error is the image's fault unless it is about the machine's resources.
-fn blame(path: &[u8]) -> impl FnOnce(Failure) -> Failure {
+fn blame(path: &[u8]) -> impl FnOnce(ImageError) -> ImageError {
     use libc::{EAGAIN, EDQUOT, EIO, EMFILE, ENFILE, ENOMEM, ENOSPC, EROFS};
     move |failure| match failure {
-        Failure::Io(error) => match error.raw_os_error() {
-            Some(EAGAIN | EDQUOT | EIO | EMFILE | ENFILE | ENOMEM | ENOSPC | EROFS) => Failure::Io(error),
-            _ => Failure::entry(path, error),
+        ImageError::Io(error) => match error.raw_os_error() {
+            Some(EAGAIN | EDQUOT | EIO | EMFILE | ENFILE | ENOMEM | ENOSPC | EROFS) => ImageError::Io(error),
+            _ => ImageError::entry(path, error),
         },
         other => other,
     }

@@ -16,7 +16,7 @@ use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use tokio::{io::AsyncReadExt, time::timeout};
 use worker_keeper::protocol::Sandbox;
 
-use super::{Failure, blocking, registry::Registry};
+use super::{ImageError, blocking, registry::Registry};
 use crate::{
     isolation::{sandbox::shows, task_user::Rights},
     stage::{Stage, StageFailure},
@@ -26,7 +26,7 @@ use crate::{
 const DOCUMENT_BYTES: usize = 4 << 20;
 const READ_BYTES: usize = 1 << 20;
 /// The timeout between two chunks of an S3 object.
-const SILENCE: Duration = Duration::from_secs(60);
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub enum Source<'a> {
     Registry(Registry<'a>),
@@ -53,7 +53,7 @@ pub enum Body {
 
 impl Source<'_> {
     /// Content by its digest. A registry keeps `manifests` and `blobs` apart, and a layout doesn't.
-    pub async fn content(&self, kind: &str, digest: Digest) -> Result<Body, Failure> {
+    pub async fn content(&self, kind: &str, digest: Digest) -> Result<Body, ImageError> {
         match self {
             Self::Registry(_) => self.open(&format!("{kind}/{digest}")).await,
             Self::S3 { .. } | Self::Disk { .. } => self.open(&format!("blobs/sha256/{}", digest.hex())).await,
@@ -61,7 +61,7 @@ impl Source<'_> {
     }
 
     /// A path below the repository or the layout.
-    pub async fn open(&self, path: &str) -> Result<Body, Failure> {
+    pub async fn open(&self, path: &str) -> Result<Body, ImageError> {
         match self {
             Self::Registry(registry) => registry.get(path).await,
             Self::S3 { folder, stage, grid_prefix } => {
@@ -71,7 +71,7 @@ impl Source<'_> {
                 let name = path.to_owned();
                 let (path, user, sandbox) = (PathBuf::from(folder).join(path), *user, sandbox.cloned());
                 let file = blocking(move || {
-                    open_as(user, sandbox.as_ref(), &path).map_err(|error| Failure::Layout { name, error })
+                    open_as(user, sandbox.as_ref(), &path).map_err(|error| ImageError::Layout { name, error })
                 });
                 Ok(Body::File(file.await?.into()))
             }
@@ -98,12 +98,13 @@ fn open_as(user: u32, sandbox: Option<&Sandbox>, path: &Path) -> io::Result<File
 
 impl Body {
     /// The next bytes; `None` at the end.
-    pub async fn more(&mut self) -> Result<Option<Bytes>, Failure> {
+    pub async fn more(&mut self) -> Result<Option<Bytes>, ImageError> {
         match self {
             Self::Http(download) => Ok(download.more().await?),
             Self::S3(stream) => {
-                let more =
-                    timeout(SILENCE, stream.try_next()).await.map_err(|_| StageFailure::of_silence("its layout"))?;
+                let more = timeout(READ_TIMEOUT, stream.try_next())
+                    .await
+                    .map_err(|_| StageFailure::of_silence("its layout"))?;
                 Ok(more.map_err(|error| StageFailure::of_body("its layout", &error))?)
             }
             Self::File(file) => {
@@ -114,11 +115,11 @@ impl Body {
     }
 
     /// All of a small file.
-    pub async fn document(mut self) -> Result<Vec<u8>, Failure> {
+    pub async fn document(mut self) -> Result<Vec<u8>, ImageError> {
         let mut content = Vec::new();
         while let Some(bytes) = self.more().await? {
             if content.len() + bytes.len() > DOCUMENT_BYTES {
-                return Err(Failure::Invalid { why: "its index, manifest or configuration has more than 4 MiB" });
+                return Err(ImageError::Invalid { why: "its index, manifest or configuration has more than 4 MiB" });
             }
             content.extend_from_slice(&bytes);
         }

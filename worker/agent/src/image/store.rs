@@ -21,7 +21,7 @@ use std::{
 use rustix::fs::statvfs;
 use serde::{Deserialize, Serialize};
 
-use super::{Failure, lock};
+use super::{ImageError, lock};
 use crate::{attempt::removal::remove_tree, files};
 
 /// The least space that a file or a folder takes, in bytes.
@@ -116,8 +116,8 @@ impl Store {
     }
 
     /// Refuses what even an empty store couldn't hold.
-    pub fn admit(&self, bytes: u64) -> Result<(), Failure> {
-        if bytes <= self.limit_bytes { Ok(()) } else { Err(Failure::TooLarge { mib: self.limit_bytes >> 20 }) }
+    pub fn admit(&self, bytes: u64) -> Result<(), ImageError> {
+        if bytes <= self.limit_bytes { Ok(()) } else { Err(ImageError::TooLarge { mib: self.limit_bytes >> 20 }) }
     }
 
     /// Begins an entry, whose bytes are added to those of an image.
@@ -128,7 +128,7 @@ impl Store {
         Ok(Draft { store, name, folder, bytes: 0, image_bytes, is_kept: false })
     }
 
-    fn make_room(&self, bytes: u64) -> Result<(), Failure> {
+    fn make_room(&self, bytes: u64) -> Result<(), ImageError> {
         loop {
             let disk = statvfs(&self.folder)?;
             // A pull stops short of the reserve, at which the keeper would kill a running task.
@@ -140,7 +140,7 @@ impl Store {
                 contents.bytes += bytes;
                 return Ok(());
             }
-            let evicted = contents.evict().ok_or(Failure::Full)?;
+            let evicted = contents.evict().ok_or(ImageError::Full)?;
             drop(contents);
             remove(&evicted);
         }
@@ -166,7 +166,7 @@ impl Entry {
 
 impl Draft {
     /// Makes room for bytes that are about to be written. Also fails once no task waits for the image any more.
-    pub fn reserve(&mut self, bytes: u64) -> Result<(), Failure> {
+    pub fn reserve(&mut self, bytes: u64) -> Result<(), ImageError> {
         let image_bytes = self.image_bytes.upgrade().ok_or_else(|| io::Error::other("the pull was cancelled"))?;
         self.store.admit(image_bytes.load(Relaxed).saturating_add(bytes))?;
         self.store.make_room(bytes)?;
@@ -185,7 +185,7 @@ impl Draft {
     }
 
     /// Makes the draft an entry; if the store has one of this name already, returns that one.
-    pub fn finish(mut self, layers: Vec<Arc<Entry>>) -> Result<Arc<Entry>, Failure> {
+    pub fn finish(mut self, layers: Vec<Arc<Entry>>) -> Result<Arc<Entry>, ImageError> {
         self.reserve(3 * BLOCK)?;
         let (name, bytes, boot) = (self.name.clone(), self.bytes, self.store.boot.clone());
         let mut contents = lock(&self.store.contents);

@@ -44,7 +44,7 @@ fn header(kind: EntryType, size: u64) -> Header {
     header
 }
 
-fn image(store: &Arc<Store>, name: &str, archives: &[Vec<u8>]) -> Result<Arc<Entry>, Failure> {
+fn image(store: &Arc<Store>, name: &str, archives: &[Vec<u8>]) -> Result<Arc<Entry>, ImageError> {
     let (bytes, mut layers) = (Arc::default(), Vec::new());
     for archive in archives {
         let mut draft = store.begin(format!("layer-{name}{}", layers.len()), &bytes)?;
@@ -193,7 +193,7 @@ fn the_store_evicts_what_is_unused_and_outlives_its_agent() {
     let open = || Store::open(folder.path().into(), Some(1)).unwrap();
     let store = open();
     let [a, b] = ["a", "b"].map(|name| image(&store, name, &layers).unwrap());
-    assert!(matches!(image(&store, "c", &layers), Err(Failure::Full)));
+    assert!(matches!(image(&store, "c", &layers), Err(ImageError::Full)));
     drop((a, b));
     let store = open();
     store.find("root-a").unwrap();
@@ -235,7 +235,7 @@ async fn credentials_buy_a_token_that_follows_no_redirect() {
         registry.get(path).await?.document().await
     };
     assert_eq!(get("a:b", &private, "blob").await.unwrap(), b"bytes");
-    assert!(matches!(get("a:c", &private, "blob").await, Err(Failure::Denied)));
-    assert!(matches!(get("a:b", &private, "inward").await, Err(Failure::NotPublic { .. })));
-    assert!(matches!(get("a:b", &[], "blob").await, Err(Failure::NotPublic { .. })));
+    assert!(matches!(get("a:c", &private, "blob").await, Err(ImageError::Denied)));
+    assert!(matches!(get("a:b", &private, "inward").await, Err(ImageError::NotPublic { .. })));
+    assert!(matches!(get("a:b", &[], "blob").await, Err(ImageError::NotPublic { .. })));
 }

@@ -15,16 +15,16 @@ use std::{
     time::Duration,
 };
 
-use super::{Failure, archive, layer, store::Draft};
+use super::{ImageError, archive, layer, store::Draft};
 use crate::files;
 
-/// An unpacker that sends nothing for so long is killed: other pulls wait for its turn.
-const SILENCE: Duration = Duration::from_secs(120);
+/// An unpacker is killed when it has sent nothing for this long, because other pulls wait for it.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Has an archive of `size` bytes unpacked by a process of this user; 0 is the worker's own.
-pub fn unpack(archive: &Path, size: u64, user: u32, draft: &mut Draft) -> Result<(), Failure> {
+pub fn unpack(archive: &Path, size: u64, user: u32, draft: &mut Draft) -> Result<(), ImageError> {
     let (ours, theirs) = UnixStream::pair()?;
-    ours.set_read_timeout(Some(SILENCE))?;
+    ours.set_read_timeout(Some(SILENCE_TIMEOUT))?;
     // The link leads to this very program even after an upgrade has replaced its file.
     let mut child = Command::new("/proc/self/exe")
         .arg0("millgrid-worker")

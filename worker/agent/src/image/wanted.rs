@@ -11,7 +11,7 @@ use worker_core::Task;
 use worker_keeper::protocol;
 
 use super::{
-    Entry, Failure, Images, Pulled, ecr::Requester, failure::brief, manifest::Resolved, process, pull::Pull, root,
+    Entry, ImageError, Images, Pulled, ecr::Requester, failure::brief, manifest::Resolved, process, pull::Pull, root,
     source::Source,
 };
 use crate::{
@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The image that an attempt's job names. All `credentials` are `USER:PASSWORD`.
-pub struct Wanted {
+pub struct ImageRequest {
     images: Arc<Images>,
     image: Image,
     task: Arc<Task>,
@@ -33,7 +33,7 @@ pub struct Wanted {
     resolved: OnceCell<Arc<Resolved>>,
 }
 
-impl Wanted {
+impl ImageRequest {
     /// The attempt's image; `None` if the job has no image.
     pub fn of(
         images: &Arc<Images>,
@@ -54,16 +54,17 @@ impl Wanted {
     }
 
     /// The digest that the tag stands for in this attempt; `None` if the reference has one itself. No layer is pulled.
-    pub async fn behind_tag(&self, credentials: Option<&str>) -> Result<Option<Digest>, worker_core::Failure> {
+    pub async fn behind_tag(&self, credentials: Option<&str>) -> Result<Option<Digest>, worker_core::AttemptError> {
         if self.image.is_pinned() {
             return Ok(None);
         }
         let found = Box::pin(async {
             let reference = self.reference()?;
-            let (_, image) = outage::retry(|| Box::pin(self.resolve(&reference, credentials)), Failure::outage).await?;
+            let (_, image) =
+                outage::retry(|| Box::pin(self.resolve(&reference, credentials)), ImageError::outage).await?;
             Ok(Some(image.digest))
         });
-        found.await.map_err(|failure: Failure| self.failed(&failure))
+        found.await.map_err(|failure: ImageError| self.failed(&failure))
     }
 
     /// Pulls the image, and adapts the launch to it.
@@ -72,12 +73,13 @@ impl Wanted {
         spec: &JobSpec,
         credentials: Option<&str>,
         launch: &mut Launch,
-    ) -> Result<Box<Pulled>, worker_core::Failure> {
+    ) -> Result<Box<Pulled>, worker_core::AttemptError> {
         let prepared = Box::pin(async {
-            let mut sandbox = self.images.sandbox.clone().ok_or(Failure::Unable)?;
+            let mut sandbox = self.images.sandbox.clone().ok_or(ImageError::Unable)?;
             let (reference, user) = (self.reference()?, self.user());
             // Layers that have arrived stay in the store, so a retry fetches only the others.
-            let (image, root) = outage::retry(|| Box::pin(self.pull(&reference, credentials)), Failure::outage).await?;
+            let (image, root) =
+                outage::retry(|| Box::pin(self.pull(&reference, credentials)), ImageError::outage).await?;
             let tree = root.folder.join(root::TREE);
             let account = process::account(
                 &tree,
@@ -94,14 +96,14 @@ impl Wanted {
             }
             Ok(Box::new(Pulled { digest: image.digest, root, room }))
         });
-        prepared.await.map_err(|failure: Failure| self.failed(&failure))
+        prepared.await.map_err(|failure: ImageError| self.failed(&failure))
     }
 
     async fn pull(
         &self,
         reference: &Reference,
         credentials: Option<&str>,
-    ) -> Result<(Arc<Resolved>, Arc<Entry>), Failure> {
+    ) -> Result<(Arc<Resolved>, Arc<Entry>), ImageError> {
         let (pull, image) = self.resolve(reference, credentials).await?;
         let root = pull.root(&image).await?;
         Ok((image, root))
@@ -111,7 +113,7 @@ impl Wanted {
         &'a self,
         reference: &'a Reference,
         credentials: Option<&'a str>,
-    ) -> Result<(Pull<'a>, Arc<Resolved>), Failure> {
+    ) -> Result<(Pull<'a>, Arc<Resolved>), ImageError> {
         let Self { images, task, places, stage, grid, .. } = self;
         let source = match &reference.location {
             Location::Registry { host, name } => {
@@ -131,16 +133,16 @@ impl Wanted {
         Ok((pull, image))
     }
 
-    fn reference(&self) -> Result<Reference, Failure> {
-        Reference::parse(&self.image.reference).map_err(|why| Failure::Invalid { why })
+    fn reference(&self) -> Result<Reference, ImageError> {
+        Reference::parse(&self.image.reference).map_err(|why| ImageError::Invalid { why })
     }
 
     fn user(&self) -> u32 {
         self.places.room.as_ref().map_or(0, TaskUser::user)
     }
 
-    fn failed(&self, failure: &Failure) -> worker_core::Failure {
-        worker_core::Failure {
+    fn failed(&self, failure: &ImageError) -> worker_core::AttemptError {
+        worker_core::AttemptError {
             cause: Cause::StageIn,
             detail: format!("the image `{}`: {failure}", brief(&self.image.reference)).replace(char::is_control, " "),
             retryable: failure.may_pass(),

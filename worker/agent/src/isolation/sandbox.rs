@@ -30,7 +30,7 @@ const RESOLVER: [&str; 2] = ["/etc/resolv.conf", "/etc/hosts"];
 
 /// The configuration of the sandbox.
 #[derive(Debug, Clone)]
-pub struct Wanted {
+pub struct SandboxSettings {
     /// Whether tasks run in a sandbox.
     pub mode: Mode,
     /// The network; absent: without the metadata addresses, where the machine allows it.
@@ -45,7 +45,7 @@ pub struct Wanted {
     pub log_mib: u64,
 }
 
-impl Wanted {
+impl SandboxSettings {
     /// Whether the worker must not start without a sandbox. A restriction that the operator set is never dropped.
     pub fn is_required(&self) -> bool {
         self.mode == Mode::Required || self.network.is_some_and(|network| network != Network::Shared)

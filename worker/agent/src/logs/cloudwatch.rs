@@ -122,7 +122,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::attempt::record::Memo;
+    use crate::attempt::record::AttemptMemo;
 
     fn key(job: u64) -> Key {
         Key { job, ordinal: 0, attempt: 1 }
@@ -131,7 +131,7 @@ mod tests {
     #[test]
     fn each_line_is_queued_once_and_whole() {
         let (folder, (queue, mut queued)) = (tempfile::tempdir().unwrap(), mpsc::unbounded_channel());
-        let (mut logs, mut record) = (TaskLogs::new(queue), Record::new(folder.path().into(), Memo::default()));
+        let (mut logs, mut record) = (TaskLogs::new(queue), Record::new(folder.path().into(), AttemptMemo::default()));
         let mut check = |written: &str, calls, expected: Option<&str>| {
             fs::write(folder.path().join(STDERR), written).unwrap();
             record.calls = calls;
@@ -146,9 +146,9 @@ mod tests {
     #[test]
     fn the_result_of_a_function_is_not_copied_by_a_later_agent_either() {
         let (folder, (queue, mut queued)) = (tempfile::tempdir().unwrap(), mpsc::unbounded_channel());
-        let kept = prost::Message::encode_to_vec(&Memo { answers: true, ..Memo::default() });
+        let kept = prost::Message::encode_to_vec(&AttemptMemo { answers: true, ..AttemptMemo::default() });
         fs::write(folder.path().join(STDOUT), "result\n").unwrap();
-        TaskLogs::new(queue).forward(key(1), &mut Record::new(folder.path().into(), Memo::read(&kept.into())));
+        TaskLogs::new(queue).forward(key(1), &mut Record::new(folder.path().into(), AttemptMemo::read(&kept.into())));
         assert!(queued.try_recv().is_err());
     }
 
@@ -157,7 +157,8 @@ mod tests {
         let (folder, (queue, mut queued)) = (tempfile::tempdir().unwrap(), mpsc::unbounded_channel());
         let spool = fs::File::create(folder.path().join(STDOUT)).unwrap();
         let mut logs = TaskLogs::new(queue);
-        let mut records = (0..50).map(|job| (key(job), Record::new(folder.path().into(), Memo::default()))).collect();
+        let mut records =
+            (0..50).map(|job| (key(job), Record::new(folder.path().into(), AttemptMemo::default()))).collect();
         let mut served = Vec::new();
         for length in [1 << 30, 2 << 30] {
             spool.set_len(length).unwrap();

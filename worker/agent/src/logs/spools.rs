@@ -24,9 +24,9 @@ use crate::{
 };
 
 /// The longest wait of a `follow` request; it is then answered even without data.
-const PATIENCE: Duration = Duration::from_secs(10);
+const FOLLOW_TIMEOUT: Duration = Duration::from_secs(10);
 /// The polling interval of a file while a request follows it.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Most bytes of one answer.
 const MAX_BYTES: u32 = 256 << 10;
 
@@ -46,7 +46,7 @@ enum SpoolState {
     Whole,
 }
 
-enum Found {
+enum SpoolLookup {
     Data(LogData),
     Nothing,
     Gone,
@@ -97,13 +97,13 @@ impl Spools {
         mut expected: bool,
         answers: &mpsc::UnboundedSender<WorkerMessage>,
     ) -> LogData {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + FOLLOW_TIMEOUT;
         let gone = LogData { request: request.request, gone: true, ..Default::default() };
         let Some(key) = request.attempt.map(Key::from) else { return gone };
         let earliest = self.earliest(key, request).await;
         loop {
             let found = match self.look(key, request, earliest) {
-                Ok(Found::Gone) if expected => Ok(Found::Nothing),
+                Ok(SpoolLookup::Gone) if expected => Ok(SpoolLookup::Nothing),
                 found => {
                     // The spools have appeared; if they go missing now, they were deleted.
                     expected = false;
@@ -111,12 +111,12 @@ impl Spools {
                 }
             };
             match found {
-                Ok(Found::Data(data)) => return data,
-                Ok(Found::Gone) => return gone,
-                Ok(Found::Nothing) if request.follow && Instant::now() < until && !answers.is_closed() => {
-                    sleep(LOOK).await;
+                Ok(SpoolLookup::Data(data)) => return data,
+                Ok(SpoolLookup::Gone) => return gone,
+                Ok(SpoolLookup::Nothing) if request.follow && Instant::now() < until && !answers.is_closed() => {
+                    sleep(POLL_INTERVAL).await;
                 }
-                Ok(Found::Nothing) => {
+                Ok(SpoolLookup::Nothing) => {
                     return LogData {
                         request: request.request,
                         offset: request.offset.max(0) as u64,
@@ -144,16 +144,16 @@ impl Spools {
         tokio::task::spawn_blocking(move || times::offset_at(&time_index(&spool), since_ms)).await.unwrap_or(0)
     }
 
-    fn look(&self, key: Key, request: &ReadLog, earliest: u64) -> io::Result<Found> {
+    fn look(&self, key: Key, request: &ReadLog, earliest: u64) -> io::Result<SpoolLookup> {
         // The state is read before the length: a spool that is complete now doesn't grow any more.
-        let Some(stage) = self.lock().get(&key).copied() else { return Ok(Found::Gone) };
+        let Some(stage) = self.lock().get(&key).copied() else { return Ok(SpoolLookup::Gone) };
         let file = match files::open(&self.path(key, request.stream())) {
             Ok(file) => file,
             // The task has written nothing so far.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let end = stage == SpoolState::Whole;
                 let empty = LogData { request: request.request, end, ..Default::default() };
-                return Ok(if end { Found::Data(empty) } else { Found::Nothing });
+                return Ok(if end { SpoolLookup::Data(empty) } else { SpoolLookup::Nothing });
             }
             Err(error) => return Err(error),
         };
@@ -165,16 +165,16 @@ impl Spools {
         let offset = offset.max(earliest.min(length));
         let wanted = u64::from(request.max_bytes.clamp(1, MAX_BYTES)).min(length - offset);
         if wanted == 0 && stage == SpoolState::Open {
-            return Ok(Found::Nothing);
+            return Ok(SpoolLookup::Nothing);
         }
         let mut data = vec![0; wanted as usize];
         file.read_exact_at(&mut data, offset)?;
         // The spool was forgotten meanwhile: the file may be another attempt's by now.
         if !self.lock().contains_key(&key) {
-            return Ok(Found::Gone);
+            return Ok(SpoolLookup::Gone);
         }
         let end = stage == SpoolState::Whole && offset + wanted == length;
-        Ok(Found::Data(LogData { request: request.request, offset, data: Bytes::from(data), end, gone: false }))
+        Ok(SpoolLookup::Data(LogData { request: request.request, offset, data: Bytes::from(data), end, gone: false }))
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Key, SpoolState>> {

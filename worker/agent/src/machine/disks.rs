@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{StatVfs, statvfs};
 
 /// A disk is full when it has fewer free bytes than this.
-const LEAST_BYTES: u64 = 64 << 20;
+const MIN_BYTES: u64 = 64 << 20;
 /// A disk is full when it has fewer free inodes than this.
-const LEAST_FILES: u64 = 1_000;
+const MIN_FILES: u64 = 1_000;
 /// On a small disk, both thresholds are capped at its total divided by this.
-const LEAST_SHARE: u64 = 20;
+const MIN_SHARE: u64 = 20;
 /// A full disk counts as full until it has this multiple of the thresholds free.
-const AGAIN: u64 = 2;
+const RECOVERY_FACTOR: u64 = 2;
 
 /// The disks, and what was found last.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ impl Disks {
         let mut found = String::new();
         for (place, full) in &mut self.places {
             let Ok(disk) = statvfs(&*place) else { continue };
-            let lack = lack(&disk, if *full { AGAIN } else { 1 });
+            let lack = lack(&disk, if *full { RECOVERY_FACTOR } else { 1 });
             *full = lack.is_some();
             if let Some(lack) = lack.filter(|_| found.is_empty()) {
                 found = format!("the disk of `{}` has {lack}", place.display());
@@ -43,8 +43,8 @@ impl Disks {
 
 /// Describes what the disk lacks, with the thresholds multiplied by `times`.
 fn lack(disk: &StatVfs, times: u64) -> Option<String> {
-    let least_bytes = LEAST_BYTES.min(disk.f_blocks.saturating_mul(disk.f_frsize) / LEAST_SHARE);
-    let least_files = LEAST_FILES.min(disk.f_files / LEAST_SHARE);
+    let least_bytes = MIN_BYTES.min(disk.f_blocks.saturating_mul(disk.f_frsize) / MIN_SHARE);
+    let least_files = MIN_FILES.min(disk.f_files / MIN_SHARE);
     if disk.f_bavail.saturating_mul(disk.f_frsize) < times * least_bytes {
         return Some(format!("less than {} MiB free", least_bytes.div_ceil(1 << 20)));
     }
@@ -79,7 +79,7 @@ mod tests {
             (disk(100 * GIB, GIB, 1 << 20, 1 << 19), 1, false),
             (disk(100 * GIB, GIB / 17, 1 << 20, 1 << 19), 1, true),
             (disk(100 * GIB, GIB / 10, 1 << 20, 1 << 19), 1, false),
-            (disk(100 * GIB, GIB / 10, 1 << 20, 1 << 19), AGAIN, true),
+            (disk(100 * GIB, GIB / 10, 1 << 20, 1 << 19), RECOVERY_FACTOR, true),
             (disk(100 * GIB, GIB, 1 << 20, 999), 1, true),
             (disk(100 * GIB, GIB, 0, 0), 1, false),
             // A small disk has lower thresholds.

@@ -17,7 +17,7 @@ const NEWEST: u32 = 40;
 
 /// The program behind a name on the PATH.
 #[derive(Debug, PartialEq, Eq)]
-enum Meaning {
+enum ResolvedProgram {
     /// An interpreter of this minor version.
     Python(u32),
     /// A shim that has nothing to run.
@@ -34,12 +34,12 @@ pub fn on_path(path: &OsStr) -> Option<String> {
         // As in a shell, the first executable match wins.
         for folder in std::env::split_paths(path).filter(|folder| folder.is_absolute()) {
             match meaning(&folder, &name)? {
-                Meaning::Python(minor) => {
+                ResolvedProgram::Python(minor) => {
                     minors.insert(minor);
                     break;
                 }
-                Meaning::Nothing => break,
-                Meaning::Elsewhere => {}
+                ResolvedProgram::Nothing => break,
+                ResolvedProgram::Elsewhere => {}
             }
         }
     }
@@ -47,15 +47,15 @@ pub fn on_path(path: &OsStr) -> Option<String> {
 }
 
 /// Resolves a name in a folder; none if that can't be told.
-fn meaning(folder: &Path, name: &str) -> Option<Meaning> {
+fn meaning(folder: &Path, name: &str) -> Option<ResolvedProgram> {
     let file = folder.join(name);
     if !is_executable(&file) {
-        return Some(Meaning::Elsewhere);
+        return Some(ResolvedProgram::Elsewhere);
     }
     if is_script(&file) {
         return behind_shim(folder, name);
     }
-    interpreter(&file, name).map(Meaning::Python)
+    interpreter(&file, name).map(ResolvedProgram::Python)
 }
 
 /// The minor version of a program, from its resolved name: `python3` may link to `python3.11`.
@@ -69,21 +69,21 @@ fn minor(name: &str) -> Option<u32> {
 }
 
 /// A shim of pyenv runs the first of the chosen versions that has the name.
-fn behind_shim(folder: &Path, name: &str) -> Option<Meaning> {
+fn behind_shim(folder: &Path, name: &str) -> Option<ResolvedProgram> {
     let root = folder.parent().filter(|_| folder.ends_with("shims"))?;
     let chosen = files::read_named(&root.join("version")).and_then(files::text);
     let chosen = chosen.unwrap_or_else(|_| "system".to_owned());
     for version in chosen.split_whitespace() {
         if version == "system" {
-            return Some(Meaning::Elsewhere);
+            return Some(ResolvedProgram::Elsewhere);
         }
         if let Some(file) = installed(&root.join("versions"), version).map(|home| home.join("bin").join(name))
             && is_executable(&file)
         {
-            return interpreter(&file, name).map(Meaning::Python);
+            return interpreter(&file, name).map(ResolvedProgram::Python);
         }
     }
-    Some(Meaning::Nothing)
+    Some(ResolvedProgram::Nothing)
 }
 
 /// The folder of an installed version; `3.12` is the newest 3.12 that is there.

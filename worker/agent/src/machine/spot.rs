@@ -79,7 +79,7 @@ fn read(path: &Path) -> Option<i64> {
 }
 
 /// Says that nothing is left that the machine has to wait for.
-pub fn say_done(state_dir: &Path) {
+pub fn report_done(state_dir: &Path) {
     let path = state_dir.join(DONE);
     if let Err(error) = files::replace(&path, b"") {
         tracing::warn!("can't write {}: {error}", path.display());

@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use proto::v1::{Blob, Cause, FetchBlobRequest, LocalFile, worker_session_service_client::WorkerSessionServiceClient};
-use worker_core::{Failure, outputs};
+use worker_core::{AttemptError, outputs};
 
 use crate::{attempt::prepare, files, session::connection::Coordinators};
 
@@ -22,11 +22,11 @@ const SMALL_BYTES: usize = 64 << 10;
 #[derive(Debug, Clone)]
 pub struct Blobs {
     grid: Arc<Coordinators>,
-    kept: Arc<Mutex<Kept>>,
+    kept: Arc<Mutex<BlobCache>>,
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct BlobCache {
     chunks: HashMap<Bytes, Bytes>,
     order: VecDeque<Bytes>,
     bytes: usize,
@@ -39,10 +39,10 @@ impl Blobs {
     }
 
     /// Writes a local file that was submitted with the job into a task's directory.
-    pub async fn place(&self, work: &Path, file: &LocalFile) -> Result<(), Failure> {
+    pub async fn place(&self, work: &Path, file: &LocalFile) -> Result<(), AttemptError> {
         let Some(parts) = outputs::parts(&file.path) else {
             let detail = format!("the path `{}` of a local file leaves the task's directory", file.path);
-            return Err(Failure { cause: Cause::StageIn, detail, retryable: false });
+            return Err(AttemptError { cause: Cause::StageIn, detail, retryable: false });
         };
         let mut folders: Vec<String> = parts.into_iter().map(str::to_owned).collect();
         folders.pop();
@@ -63,11 +63,11 @@ impl Blobs {
         written.map_err(|error| {
             // A directory or a file that another part of the job has put in the way is there on every worker.
             let retryable = !matches!(error.kind(), io::ErrorKind::IsADirectory | io::ErrorKind::NotADirectory);
-            Failure { retryable, ..prepare::system(&format!("write `{}`", file.path), &error) }
+            AttemptError { retryable, ..prepare::system(&format!("write `{}`", file.path), &error) }
         })
     }
 
-    async fn fetch(&self, blob: &Blob) -> Result<Vec<u8>, Failure> {
+    async fn fetch(&self, blob: &Blob) -> Result<Vec<u8>, AttemptError> {
         let mut content = Vec::with_capacity(usize::try_from(blob.size).unwrap_or(0).min(KEPT_BYTES));
         for hash in &blob.chunk_hashes {
             content.extend_from_slice(&self.chunk(hash).await?);
@@ -75,7 +75,7 @@ impl Blobs {
         Ok(content)
     }
 
-    async fn chunk(&self, hash: &Bytes) -> Result<Bytes, Failure> {
+    async fn chunk(&self, hash: &Bytes) -> Result<Bytes, AttemptError> {
         if let Some(chunk) = self.lock().chunks.get(hash) {
             return Ok(chunk.clone());
         }
@@ -87,18 +87,18 @@ impl Blobs {
         let data = response.await.map_err(|status| status.failure("a local file of the job"))?.data;
         if blake3::hash(&data).as_bytes() != hash.as_ref() {
             let detail = "a local file of the job arrived damaged".to_owned();
-            return Err(Failure { cause: Cause::StageIn, detail, retryable: true });
+            return Err(AttemptError { cause: Cause::StageIn, detail, retryable: true });
         }
         self.lock().keep(hash.clone(), data.clone());
         Ok(data)
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Kept> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, BlobCache> {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Kept {
+impl BlobCache {
     fn keep(&mut self, hash: Bytes, data: Bytes) {
         let length = data.len();
         if self.chunks.insert(hash.clone(), data).is_none() {
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn what_is_kept_is_bounded() {
-        let mut kept = Kept::default();
+        let mut kept = BlobCache::default();
         for number in 0..200u8 {
             kept.keep(vec![number].into(), vec![0; 1 << 20].into());
         }

@@ -5,7 +5,7 @@ use crate::machine;
 use x509_parser::pem::Pem;
 
 /// The lead time of the warning about the expiry, in seconds.
-const SOON_S: i64 = 14 * 86_400;
+const EXPIRY_WARNING_S: i64 = 14 * 86_400;
 
 /// The fields read from a certificate.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub fn look_at(pem: &str) {
         Ok(..=0) => {
             tracing::error!("this worker's certificate has expired: no coordinator accepts it; {hint}")
         }
-        Ok(left_s @ 1..SOON_S) => {
+        Ok(left_s @ 1..EXPIRY_WARNING_S) => {
             tracing::warn!("this worker's certificate expires in {} days; {hint}", left_s / 86_400);
         }
         Ok(_) | Err(_) => {}

@@ -24,7 +24,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A failure to connect.
 #[derive(Debug, thiserror::Error)]
-pub enum Failure {
+pub enum ConnectError {
     /// A URL or a certificate that can't be used.
     #[error("the key `endpoints`, `ca`, `cert` or `key` can't be used: {0}")]
     Settings(#[source] tonic::transport::Error),
@@ -63,10 +63,10 @@ pub struct Coordinators {
 
 impl Coordinators {
     /// Checks the settings; connects to nothing yet. `spread` decides which coordinator is asked first.
-    pub fn new(config: &Config, spread: u64) -> Result<Self, Failure> {
+    pub fn new(config: &Config, spread: u64) -> Result<Self, ConnectError> {
         let (urls, files) = (config.endpoints.clone(), config.files.clone());
-        let all =
-            endpoints(&urls, &config.ca_pem, &config.cert_pem, &config.key_pem, None).map_err(Failure::Settings)?;
+        let all = endpoints(&urls, &config.ca_pem, &config.cert_pem, &config.key_pem, None)
+            .map_err(ConnectError::Settings)?;
         let next = AtomicUsize::new(spread as usize % all.len());
         let endpoints = Mutex::new(Endpoints { written: written(&files), all });
         Ok(Self { urls, windows: None, files, endpoints, next, session: Mutex::new(None), calls: Mutex::new(None) })
@@ -99,7 +99,7 @@ impl Coordinators {
 
     /// The connection for the session's stream: the same as before, so that a change of leader costs no handshake;
     /// with `elsewhere` a new one, to another coordinator.
-    pub async fn session_channel(&self, elsewhere: bool) -> Result<(Channel, String), Failure> {
+    pub async fn session_channel(&self, elsewhere: bool) -> Result<(Channel, String), ConnectError> {
         let kept = self.session.lock().expect("nothing panics under this lock").take().filter(|_| !elsewhere);
         let channel = match kept {
             Some(channel) => channel,
@@ -110,7 +110,7 @@ impl Coordinators {
     }
 
     /// A new connection; to another coordinator than the last time with `elsewhere`.
-    async fn connect(&self, elsewhere: bool) -> Result<(Channel, String), Failure> {
+    async fn connect(&self, elsewhere: bool) -> Result<(Channel, String), ConnectError> {
         let index = match elsewhere {
             true => self.next.fetch_add(1, Ordering::Relaxed) + 1,
             false => self.next.load(Ordering::Relaxed),
@@ -120,7 +120,7 @@ impl Coordinators {
         let url = endpoint.uri().to_string();
         match endpoint.connect().await {
             Ok(channel) => Ok((channel, url)),
-            Err(source) => Err(Failure::Unreachable { endpoint: url, source }),
+            Err(source) => Err(ConnectError::Unreachable { endpoint: url, source }),
         }
     }
 
@@ -144,7 +144,7 @@ impl Coordinators {
     }
 
     /// A connection for calls beside the session's stream; kept until [`Self::discard`].
-    pub async fn channel(&self) -> Result<Channel, Failure> {
+    pub async fn channel(&self) -> Result<Channel, ConnectError> {
         if let Some(channel) = self.calls.lock().expect("nothing panics under this lock").clone() {
             return Ok(channel);
         }
@@ -196,20 +196,20 @@ fn same(one: &str, other: &str) -> bool {
 
 /// A call that failed for good.
 #[derive(Debug)]
-pub struct Refused(pub tonic::Status);
+pub struct RefusedError(pub tonic::Status);
 
-impl Refused {
+impl RefusedError {
     /// Converts the refusal into an attempt's stage-in failure.
-    pub fn failure(&self, subject: &str) -> worker_core::Failure {
+    pub fn failure(&self, subject: &str) -> worker_core::AttemptError {
         let retryable = passing(&self.0);
         let detail = format!("{subject}: {}", self.0.message());
-        worker_core::Failure { cause: proto::v1::Cause::StageIn, detail, retryable }
+        worker_core::AttemptError { cause: proto::v1::Cause::StageIn, detail, retryable }
     }
 }
 
 impl Coordinators {
     /// Makes a call, again and elsewhere while nobody can answer it, until the outage timeout.
-    pub async fn call<T, F>(&self, call: impl Fn(Channel) -> F) -> Result<T, Refused>
+    pub async fn call<T, F>(&self, call: impl Fn(Channel) -> F) -> Result<T, RefusedError>
     where
         F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     {
@@ -226,7 +226,7 @@ impl Coordinators {
             answer
         };
         let is_outage = |status: &tonic::Status| passing(status).then(|| format!("coordinator: {}", status.message()));
-        outage::retry(once, is_outage).await.map(tonic::Response::into_inner).map_err(Refused)
+        outage::retry(once, is_outage).await.map(tonic::Response::into_inner).map_err(RefusedError)
     }
 }
 

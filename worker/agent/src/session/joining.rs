@@ -20,15 +20,15 @@ use crate::{
 /// The folder of the key and the certificates, in the state directory.
 const FOLDER: &str = "identity";
 /// The timeout of one certificate request.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay between two certificate requests.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The interval between checks of whether the certificate is due for renewal.
-const LOOK: Duration = Duration::from_secs(1);
+const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The credentials with which a worker obtains a certificate.
 #[derive(Debug)]
-pub enum Grounds {
+pub enum JoinCredentials {
     /// A token, which says where the grid is.
     Token(JoinToken),
     /// The role of the machine, as AWS knows it.
@@ -40,7 +40,7 @@ pub enum Grounds {
     },
 }
 
-impl Grounds {
+impl JoinCredentials {
     fn ca_pem(&self) -> String {
         match self {
             Self::Token(token) => token.ca_pem(),
@@ -54,7 +54,7 @@ impl Grounds {
             Self::Token(token) => token.endpoints(),
             Self::Aws { endpoints, .. } => endpoints,
         };
-        Settings { timeout: PATIENCE, ..Settings::of_nobody(endpoints.to_vec(), self.ca_pem().into_bytes()) }
+        Settings { timeout: REQUEST_TIMEOUT, ..Settings::of_nobody(endpoints.to_vec(), self.ca_pem().into_bytes()) }
     }
 
     /// A fingerprint that tells tokens apart without revealing them.
@@ -66,12 +66,12 @@ impl Grounds {
     }
 
     /// Makes one attempt to authenticate and obtain a certificate chain for `key`.
-    async fn come_in(&self, key: &str) -> Result<String, NoProof> {
+    async fn come_in(&self, key: &str) -> Result<String, ProofError> {
         let proof = self.prove(key, &host_name()).await?;
         Ok(obtain(self.nobody(), key, Some(proof)).await?.chain)
     }
 
-    async fn prove(&self, key: &str, name: &str) -> Result<Proof, NoProof> {
+    async fn prove(&self, key: &str, name: &str) -> Result<Proof, ProofError> {
         if let Self::Token(token) = self {
             return Ok(token.proof(name));
         }
@@ -85,15 +85,15 @@ impl Grounds {
 
 /// The reason why a worker can't authenticate.
 #[derive(Debug, thiserror::Error)]
-enum NoProof {
+enum ProofError {
     #[error(transparent)]
     Grid(#[from] Error),
     #[error(transparent)]
-    Aws(#[from] millgrid_aws::NotProven),
+    Aws(#[from] millgrid_aws::CallerProofError),
 }
 
 /// The worker's certificate files: the stored ones while valid, else new ones. Blocks until a coordinator answers.
-pub fn identity(state_dir: &Path, grounds: &Grounds) -> Result<Files, Problem> {
+pub fn identity(state_dir: &Path, grounds: &JoinCredentials) -> Result<Files, Problem> {
     let folder = state_dir.join(FOLDER);
     let unusable = |error: io::Error| Problem::Value {
         key: "state_dir",
@@ -126,8 +126,8 @@ pub fn identity(state_dir: &Path, grounds: &Grounds) -> Result<Files, Problem> {
 }
 
 /// Requests a certificate until a coordinator issues or refuses it.
-fn come_in(grounds: &Grounds, key: &str) -> Result<String, Problem> {
-    let named = if matches!(grounds, Grounds::Token(_)) { "token" } else { "identity" };
+fn come_in(grounds: &JoinCredentials, key: &str) -> Result<String, Problem> {
+    let named = if matches!(grounds, JoinCredentials::Token(_)) { "token" } else { "identity" };
     let refused = |problem: String| Problem::Value { key: named, problem };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| refused(format!("can't request a certificate: {error}")))?;
@@ -136,11 +136,13 @@ fn come_in(grounds: &Grounds, key: &str) -> Result<String, Problem> {
             Ok(chain) => return Ok(chain),
             // A machine's role may be known a little later than the machine runs.
             Err(
-                error @ (NoProof::Aws(_)
-                | NoProof::Grid(Error::Unreachable { .. } | Error::Unavailable { .. } | Error::TimedOut { .. })),
+                error @ (ProofError::Aws(_)
+                | ProofError::Grid(
+                    Error::Unreachable { .. } | Error::Unavailable { .. } | Error::TimedOut { .. },
+                )),
             ) => {
                 eprintln!("millgrid-worker: no certificate yet: {error}; retrying");
-                std::thread::sleep(AGAIN);
+                std::thread::sleep(RETRY_DELAY);
             }
             Err(error) => return Err(refused(error.to_string())),
         }
@@ -165,10 +167,10 @@ fn host_name() -> String {
 
 /// Renews the certificate after two thirds of its lifetime, for as long as the process lives. Only certificates that a
 /// coordinator issued are renewed. If the certificate expires first, the worker authenticates with `grounds` again.
-pub async fn keep_fresh(endpoints: Vec<String>, files: Files, grounds: Option<Grounds>) {
+pub async fn keep_fresh(endpoints: Vec<String>, files: Files, grounds: Option<JoinCredentials>) {
     let mut told = false;
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(RENEWAL_CHECK_INTERVAL).await;
         let Ok(cert_pem) = files::read_named(&files.cert) else { continue };
         let Some(window) = renewal_window(&cert_pem).filter(|window| window.start <= SystemTime::now()) else {
             continue;
@@ -188,7 +190,7 @@ pub async fn keep_fresh(endpoints: Vec<String>, files: Files, grounds: Option<Gr
     }
 }
 
-async fn come_in_again(grounds: &Grounds, files: &Files) -> Result<(), String> {
+async fn come_in_again(grounds: &JoinCredentials, files: &Files) -> Result<(), String> {
     let key = files::read(&files.key).and_then(files::text).map_err(|error| format!("can't read its key: {error}"))?;
     let chain = grounds.come_in(&key).await.map_err(|error| error.to_string())?;
     files::replace(&files.cert, chain.as_bytes()).map_err(|error| format!("can't write it: {error}"))
@@ -200,7 +202,7 @@ async fn renew(endpoints: &[String], files: &Files, cert_pem: Vec<u8>) -> Result
     let (ca_pem, key_pem) = (read(&files.ca)?, read(&files.key)?);
     let key = String::from_utf8(key_pem.clone()).map_err(|_| "the key is not valid UTF-8".to_owned())?;
     let settings = Settings::new(endpoints.to_vec(), ca_pem, cert_pem, key_pem);
-    let settings = Settings { timeout: PATIENCE, ..settings };
+    let settings = Settings { timeout: REQUEST_TIMEOUT, ..settings };
     let issued =
         obtain(settings, &key, Some(Proof::Renewal(RenewalProof {}))).await.map_err(|error| error.to_string())?;
     files::replace(&files.cert, issued.chain.as_bytes()).map_err(|error| format!("can't write it: {error}"))?;

@@ -10,7 +10,7 @@ const FILE: &str = "session.json";
 
 /// The identity and the storage location of the current or latest session.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Grounds {
+pub struct SessionRecord {
     /// The session's number.
     pub session: u64,
     /// The grid's id.
@@ -22,7 +22,7 @@ pub struct Grounds {
     pub limits_folders: bool,
 }
 
-impl Grounds {
+impl SessionRecord {
     /// Reads what a previous agent saved; session 0 if the file is missing or unreadable.
     pub fn read(state_dir: &Path) -> Self {
         let text = files::read(&state_dir.join(FILE)).unwrap_or_default();
@@ -45,12 +45,12 @@ mod tests {
     #[test]
     fn a_successor_reads_what_was_left() {
         let folder = tempfile::tempdir().unwrap();
-        assert_eq!(Grounds::read(folder.path()), Grounds::default());
+        assert_eq!(SessionRecord::read(folder.path()), SessionRecord::default());
         let grounds =
-            Grounds { session: 3, cluster_id: "c".into(), grid_prefix: "s3://b/p/".into(), limits_folders: true };
+            SessionRecord { session: 3, cluster_id: "c".into(), grid_prefix: "s3://b/p/".into(), limits_folders: true };
         grounds.write(folder.path()).unwrap();
-        assert_eq!(Grounds::read(folder.path()), grounds);
+        assert_eq!(SessionRecord::read(folder.path()), grounds);
         fs::write(folder.path().join(FILE), "{").unwrap();
-        assert_eq!(Grounds::read(folder.path()), Grounds::default());
+        assert_eq!(SessionRecord::read(folder.path()), SessionRecord::default());
     }
 }

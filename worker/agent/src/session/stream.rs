@@ -13,7 +13,7 @@ use worker_core::Input;
 
 use crate::{
     core_loop::Event,
-    session::connection::{Coordinators, Failure},
+    session::connection::{ConnectError, Coordinators},
 };
 
 /// The response header with the leader's address, if that is another coordinator and has room for this worker.
@@ -80,7 +80,7 @@ impl Drop for Stream {
 
 /// The ways in which a stream ends.
 enum End {
-    NotConnected(Failure),
+    NotConnected(ConnectError),
     /// The stream is given up for a direct connection to the leader.
     Moved {
         endpoint: String,

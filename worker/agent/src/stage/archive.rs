@@ -42,7 +42,7 @@ const SPARSE_BYTES: u64 = 64 << 10;
 /// Extents of all such files of one archive; further holes are stored as zeros.
 const MAX_EXTENTS: usize = 100_000;
 /// The largest files are opened at once, so that the task may rename or delete them during a long upload.
-const HELD_OPEN: usize = 16;
+const MAX_OPEN_FILES: usize = 16;
 /// Tar's unit, in bytes.
 pub(super) const BLOCK: u64 = 512;
 /// A file system's clock is coarse: a file younger than this may change again without a new time.
@@ -50,7 +50,7 @@ const SETTLED: Duration = Duration::from_millis(100);
 
 /// The reason why a folder can't be archived.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Unfit {
+pub(super) enum ArchiveError {
     #[error("the directory changed while it was read; write files elsewhere and rename them into it")]
     Changed,
     #[error("the directory is too large: {MAX_ENTRIES} files, {} GiB and {} MiB of names at most", MAX_BYTES >> 30, MAX_NAME_BYTES >> 20)]
@@ -61,13 +61,13 @@ pub(super) enum Unfit {
     Unreadable(io::Error),
 }
 
-impl From<io::Error> for Unfit {
+impl From<io::Error> for ArchiveError {
     fn from(error: io::Error) -> Self {
         if error.kind() == io::ErrorKind::NotFound { Self::Changed } else { Self::Unreadable(error) }
     }
 }
 
-impl From<rustix::io::Errno> for Unfit {
+impl From<rustix::io::Errno> for ArchiveError {
     fn from(error: rustix::io::Errno) -> Self {
         io::Error::from(error).into()
     }
@@ -81,14 +81,14 @@ pub(super) struct Snapshot {
     /// The data extents of sparse files, by path.
     extents: HashMap<String, Vec<Range<u64>>>,
     /// The file whose content comes next.
-    reading: Option<Reading>,
+    reading: Option<FileReader>,
     /// The archive has no more bytes than this.
     pub most_bytes: u64,
     /// A hash, equal for two snapshots of a folder that hasn't changed; absent when it changed too recently to tell.
     pub fingerprint: Option<u64>,
 }
 
-struct Reading {
+struct FileReader {
     file: File,
     version: Version,
     /// The ranges that are still to be read.
@@ -129,7 +129,7 @@ impl Version {
 
 impl Snapshot {
     /// Looks at a folder with the rights of this thread; `None` when it is missing or empty.
-    pub fn take(root: &Path) -> Result<Option<Self>, Unfit> {
+    pub fn take(root: &Path) -> Result<Option<Self>, ArchiveError> {
         if files::directory(root).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
             return Ok(None);
         }
@@ -147,14 +147,16 @@ impl Snapshot {
         let stored = |entry: &Entry| extents.get(&entry.path).map_or(entry.version.size, |data| sparse::length(data));
         let most_bytes = entries.iter().map(stored).fold(overhead, u64::saturating_add);
         if most_bytes > MAX_BYTES {
-            return Err(Unfit::TooLarge);
+            return Err(ArchiveError::TooLarge);
         }
         let open = |(rank, entry): (usize, &Entry)| {
-            (rank < HELD_OPEN && entry.kind == Kind::File).then(|| files::open(&root.join(&entry.path))).transpose()
+            (rank < MAX_OPEN_FILES && entry.kind == Kind::File)
+                .then(|| files::open(&root.join(&entry.path)))
+                .transpose()
         };
         let held = entries.iter().enumerate().map(open).collect::<io::Result<Vec<_>>>()?;
         if scan(root)? != entries {
-            return Err(Unfit::Changed);
+            return Err(ArchiveError::Changed);
         }
         let mut hasher = DefaultHasher::new();
         entries.hash(&mut hasher);
@@ -177,16 +179,16 @@ impl Snapshot {
     }
 
     /// The next `length` bytes of the archive, or a few headers more; fewer at its end.
-    pub fn read_part(&mut self, length: u64) -> Result<Vec<u8>, Unfit> {
+    pub fn read_part(&mut self, length: u64) -> Result<Vec<u8>, ArchiveError> {
         let mut part = Vec::with_capacity((length + 16 * BLOCK) as usize);
         while (part.len() as u64) < length && !self.is_read() {
-            if let Some(Reading { file, version, left }) = &mut self.reading {
+            if let Some(FileReader { file, version, left }) = &mut self.reading {
                 let range = left.pop_front().unwrap_or_default();
                 let wanted = (range.end - range.start).min(length - part.len() as u64);
                 file.seek(SeekFrom::Start(range.start))?;
                 let count = file.by_ref().take(wanted).read_to_end(&mut part)?;
                 if count as u64 != wanted || Version::of(&file.metadata()?) != *version {
-                    return Err(Unfit::Changed);
+                    return Err(ArchiveError::Changed);
                 }
                 if range.start + wanted < range.end {
                     left.push_front(range.start + wanted..range.end);
@@ -203,7 +205,7 @@ impl Snapshot {
                 if entry.kind == Kind::File {
                     let file = held.map_or_else(|| files::open(&self.root.join(&entry.path)), Ok)?;
                     let left = extents.map_or_else(|| std::iter::once(0..entry.version.size).collect(), VecDeque::from);
-                    self.reading = Some(Reading { file, version: entry.version, left });
+                    self.reading = Some(FileReader { file, version: entry.version, left });
                 }
             }
         }
@@ -236,25 +238,25 @@ impl Entry {
 }
 
 /// All entries below a folder, largest first. They are read from the end: small files change most often.
-fn scan(root: &Path) -> Result<Vec<Entry>, Unfit> {
+fn scan(root: &Path) -> Result<Vec<Entry>, ArchiveError> {
     let (mut entries, mut folders) = (Vec::new(), vec![String::new()]);
     let (mut seen, mut name_bytes) = (0, 0);
     while let Some(prefix) = folders.pop() {
         let folder = files::directory(&root.join(&prefix))?;
         for listed in Dir::read_from(&folder)? {
             let listed = listed?;
-            let name = listed.file_name().to_str().map_err(|_| Unfit::Name)?;
+            let name = listed.file_name().to_str().map_err(|_| ArchiveError::Name)?;
             if matches!(name, "." | "..") {
                 continue;
             }
             let path = format!("{prefix}{name}");
             if path.len() > MAX_PATH_BYTES {
-                return Err(Unfit::Name);
+                return Err(ArchiveError::Name);
             }
             seen += 1;
             name_bytes += path.len();
             if seen > MAX_ENTRIES || name_bytes > MAX_NAME_BYTES {
-                return Err(Unfit::TooLarge);
+                return Err(ArchiveError::TooLarge);
             }
             let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
             let handle = File::from(openat(&folder, name, flags, Mode::empty())?);
@@ -324,7 +326,7 @@ mod tests {
     use super::*;
 
     /// The content of a file after archiving and unpacking, with `meanwhile` applied when half of it is read.
-    fn carried(meanwhile: impl Fn(&Path)) -> Result<Vec<u8>, Unfit> {
+    fn carried(meanwhile: impl Fn(&Path)) -> Result<Vec<u8>, ArchiveError> {
         let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         fs::write(from.path().join("a"), [1; 2_000]).unwrap();
         let mut snapshot = Snapshot::take(from.path())?.unwrap();
@@ -339,7 +341,7 @@ mod tests {
     fn a_file_may_be_replaced_while_it_is_read_but_not_written() {
         assert_eq!(carried(|path| files::replace(path, &[2; 2_000]).unwrap()).unwrap(), [1; 2_000]);
         for length in [10, 3_000] {
-            assert!(matches!(carried(|path| fs::write(path, vec![2; length]).unwrap()), Err(Unfit::Changed)));
+            assert!(matches!(carried(|path| fs::write(path, vec![2; length]).unwrap()), Err(ArchiveError::Changed)));
         }
     }
 

@@ -20,17 +20,17 @@ use worker_core::{Key, outputs::parts};
 
 use super::{
     MAX_TRANSFERS, PART_LEN, Stage, StageFailure,
-    archive::{self, Snapshot, Unfit},
+    archive::{self, ArchiveError, Snapshot},
     object::ObjectUrl,
     upload::{Part, Upload, part_len},
 };
-use crate::{files, isolation::task_user::Rights, outage, session::session_record::Grounds};
+use crate::{files, isolation::task_user::Rights, outage, session::session_record::SessionRecord};
 
 const SUBJECT: &str = "checkpoint";
 /// The assumed upload rate, by which the timeout of a last save grows with its size.
-const BYTES_A_SECOND: u64 = 4 << 20;
+const ASSUMED_BYTES_PER_SECOND: u64 = 4 << 20;
 /// No last save takes longer, whatever its size.
-const LONGEST_SAVE: Duration = Duration::from_secs(3_600);
+const MAX_SAVE_TIME: Duration = Duration::from_secs(3_600);
 
 /// The stored checkpoints of one task, as one of its attempts may use them.
 #[derive(Clone)]
@@ -52,8 +52,8 @@ pub struct Folder {
 
 impl Stage {
     /// The checkpoints of an attempt's task; makes no request.
-    pub fn checkpoints(&self, grounds: &Grounds, key: Key) -> Checkpoints {
-        let Grounds { grid_prefix, cluster_id, .. } = grounds;
+    pub fn checkpoints(&self, grounds: &SessionRecord, key: Key) -> Checkpoints {
+        let SessionRecord { grid_prefix, cluster_id, .. } = grounds;
         let url = format!("{grid_prefix}checkpoints/{cluster_id}/{}/{}/", key.job, key.ordinal);
         Checkpoints { stage: self.clone(), url: (!grid_prefix.is_empty()).then_some(url), attempt: key.attempt }
     }
@@ -127,7 +127,7 @@ impl Checkpoints {
     pub async fn save_last(&self, folder: &Folder, known: Option<u64>, patience: Duration) -> Result<(), StageFailure> {
         let Folder { path, user } = folder.clone();
         let bytes = as_task(user, move || Ok(Snapshot::take(&path)?.map_or(0, |snapshot| snapshot.most_bytes))).await?;
-        let limit = LONGEST_SAVE.min(patience + Duration::from_secs(bytes / BYTES_A_SECOND));
+        let limit = MAX_SAVE_TIME.min(patience + Duration::from_secs(bytes / ASSUMED_BYTES_PER_SECOND));
         let deadline = async {
             tokio::time::sleep(limit).await;
             outage::allowance().await;
@@ -202,7 +202,7 @@ fn is_before(key: &str, name: &str) -> bool {
     key.rsplit('/').next().is_some_and(|own| own.ends_with(".tar") && own < name)
 }
 
-fn next_part(mut snapshot: Snapshot) -> Result<(Snapshot, Vec<u8>), Unfit> {
+fn next_part(mut snapshot: Snapshot) -> Result<(Snapshot, Vec<u8>), ArchiveError> {
     let part = snapshot.read_part(part_len(snapshot.most_bytes))?;
     Ok((snapshot, part))
 }
@@ -210,16 +210,16 @@ fn next_part(mut snapshot: Snapshot) -> Result<(Snapshot, Vec<u8>), Unfit> {
 /// Reads files on a thread that may block, with the rights of the task's user.
 async fn as_task<T: Send + 'static>(
     user: u32,
-    read: impl FnOnce() -> Result<T, Unfit> + Send + 'static,
+    read: impl FnOnce() -> Result<T, ArchiveError> + Send + 'static,
 ) -> Result<T, StageFailure> {
     let done = tokio::task::spawn_blocking(move || {
         let _rights = Rights::of(user)?;
         read()
     });
     done.await.map_err(|stopped| StageFailure::transient(SUBJECT, stopped))?.map_err(|unfit| match &unfit {
-        Unfit::TooLarge | Unfit::Name => StageFailure::permanent(SUBJECT, unfit),
-        Unfit::Changed => StageFailure::transient(SUBJECT, unfit),
-        Unfit::Unreadable(error) => match error.raw_os_error() {
+        ArchiveError::TooLarge | ArchiveError::Name => StageFailure::permanent(SUBJECT, unfit),
+        ArchiveError::Changed => StageFailure::transient(SUBJECT, unfit),
+        ArchiveError::Unreadable(error) => match error.raw_os_error() {
             Some(libc::ELOOP | libc::ENOTDIR) => {
                 StageFailure::permanent(SUBJECT, "its path is a link or a file, not a directory")
             }

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The interval between two rounds of copying.
-const PERIOD: Duration = Duration::from_secs(5);
+const COPY_INTERVAL: Duration = Duration::from_secs(5);
 /// The most chunks of one stream per round. If there are more, the newest are copied: they show how the task ended.
 const ROUND_CHUNKS: u64 = 8;
 
@@ -34,7 +34,7 @@ impl Stage {
                     tracing::warn!(%failure, "cannot copy the log of a running task; retrying");
                 }
             }
-            tokio::time::sleep(PERIOD).await;
+            tokio::time::sleep(COPY_INTERVAL).await;
         }
     }
 

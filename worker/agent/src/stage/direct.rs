@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use super::{ATTEMPT_TIMEOUT, Stage, object::ObjectUrl, publish::Completed, upload::base64};
 
 const CRC: &str = "x-amz-checksum-crc32c";
-const OF_THE_WHOLE: (&str, &str) = ("x-amz-checksum-type", "FULL_OBJECT");
+const FULL_OBJECT_CHECKSUM: (&str, &str) = ("x-amz-checksum-type", "FULL_OBJECT");
 
 impl Stage {
     /// `HeadObject` or `GetObject`. Without a range the response has the object's checksum.
@@ -34,7 +34,7 @@ impl Stage {
     /// `CreateMultipartUpload`; returns the upload's id.
     pub(super) async fn try_begin(&self, object: &ObjectUrl, metadata: &HashMap<String, String>) -> Option<String> {
         let metadata: Vec<_> = metadata.iter().map(|(name, value)| (format!("x-amz-meta-{name}"), value)).collect();
-        let mut headers = vec![("x-amz-checksum-algorithm", "CRC32C"), OF_THE_WHOLE];
+        let mut headers = vec![("x-amz-checksum-algorithm", "CRC32C"), FULL_OBJECT_CHECKSUM];
         headers.extend(metadata.iter().map(|(name, value)| (name.as_str(), value.as_str())));
         let (ObjectUrl { bucket, key }, query) = (object, &[("uploads", "")]);
         let request = Request { method: "POST", bucket, key, query, headers: &headers, body: Bytes::new() };
@@ -61,7 +61,7 @@ impl Stage {
     pub(super) async fn try_complete(&self, entry: &v1::ManifestEntry) -> Option<Completed> {
         let v1::ManifestEntry { bucket, key, upload_id, .. } = entry;
         let (checksum, body) = (base64(entry.checksum), part_list(&entry.part_etags).into());
-        let headers = &[(CRC, checksum.as_str()), OF_THE_WHOLE, ("content-type", "application/xml")];
+        let headers = &[(CRC, checksum.as_str()), FULL_OBJECT_CHECKSUM, ("content-type", "application/xml")];
         let request = Request { method: "POST", bucket, key, query: &[("uploadId", upload_id)], headers, body };
         let response = self.try_once(request).await?;
         let version = response.headers().get("x-amz-version-id").map(str::to_owned);

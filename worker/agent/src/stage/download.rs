@@ -19,17 +19,17 @@ use rustix::fs::{FallocateFlags, fallocate};
 use tokio::{sync::Mutex, time::timeout};
 
 use super::{
-    MAX_TRANSFERS, PART_LEN, SILENCE, Stage, StageFailure,
+    MAX_TRANSFERS, PART_LEN, READ_TIMEOUT, Stage, StageFailure,
     cache::{Claim, check_room},
     checksum::Checksum,
-    failure::{Trouble, trouble},
+    failure::{S3ErrorKind, trouble},
     object::ObjectUrl,
     on_disk,
 };
 use crate::{outage::Backoff, stage::progress};
 
 /// The most tries when an object is replaced while it is read.
-const TRIES: u32 = 4;
+const MAX_TRIES: u32 = 4;
 /// Bytes of a part that are gathered for one write.
 const BATCH_BYTES: u64 = 1 << 20;
 /// Bytes of one system call. Longer writes make the page cache ask for large blocks of memory, which virtual machines are slow
@@ -112,13 +112,13 @@ impl Stage {
                     let path = claim.keep(&file, head.size).map_err(|error| StageFailure::of_disk(&url, &error))?;
                     return Ok((claim, path));
                 }
-                Err(Broken::Failed(failure)) => return Err(failure),
+                Err(ReadError::Failed(failure)) => return Err(failure),
                 // The object was replaced between two requests; unless it was pinned, the newer one will do.
-                Err(Broken::Changed) if etag.is_some() => {
+                Err(ReadError::Changed) if etag.is_some() => {
                     return Err(StageFailure::permanent(&url, "the object has been replaced"));
                 }
-                Err(Broken::Changed) if tries < TRIES => {}
-                Err(Broken::Changed) => {
+                Err(ReadError::Changed) if tries < MAX_TRIES => {}
+                Err(ReadError::Changed) => {
                     return Err(StageFailure::transient(&url, "the object keeps changing during the download"));
                 }
             }
@@ -133,8 +133,8 @@ impl Stage {
         progress::expect(head.size);
         match self.fill(object, &head, file).await {
             Ok(()) => Ok(()),
-            Err(Broken::Changed) => Err(StageFailure::transient(&url, "the object has been replaced")),
-            Err(Broken::Failed(failure)) => Err(failure),
+            Err(ReadError::Changed) => Err(StageFailure::transient(&url, "the object has been replaced")),
+            Err(ReadError::Failed(failure)) => Err(failure),
         }
     }
 
@@ -156,7 +156,7 @@ impl Stage {
     }
 
     /// Fetches all parts into the file, and checks the whole.
-    async fn fill(&self, object: &ObjectUrl, head: &Head, file: &Arc<File>) -> Result<(), Broken> {
+    async fn fill(&self, object: &ObjectUrl, head: &Head, file: &Arc<File>) -> Result<(), ReadError> {
         if head.size > PART_LEN {
             // Writes into allocated blocks are faster. A file system that can't allocate ahead does without.
             let (file, size) = (Arc::clone(file), head.size);
@@ -173,7 +173,7 @@ impl Stage {
             }
         }
         let Some(checksum) = checksum else { return Ok(()) };
-        checksum.verify(&object.to_string(), Arc::clone(file), crc).await.map_err(Broken::Failed)
+        checksum.verify(&object.to_string(), Arc::clone(file), crc).await.map_err(ReadError::Failed)
     }
 
     /// A body that breaks off is taken up at the byte where it did.
@@ -184,7 +184,7 @@ impl Stage {
         file: &Arc<File>,
         start: u64,
         turn: Arc<Mutex<()>>,
-    ) -> Result<Part, Broken> {
+    ) -> Result<Part, ReadError> {
         let (url, missing) = (object.to_string(), start..head.size.min(start + PART_LEN));
         // A batch, and what the connection reads meanwhile.
         let _permit = self.transfer((missing.end - start).min(2 * BATCH_BYTES)).await;
@@ -196,26 +196,26 @@ impl Stage {
             if part.missing.start == start {
                 part.crc = part.checksum.as_ref().and_then(Checksum::crc);
             }
-            let Some(what) = part.receive(&url, body, file).await.map_err(Broken::Failed)? else { return Ok(part) };
+            let Some(what) = part.receive(&url, body, file).await.map_err(ReadError::Failed)? else { return Ok(part) };
             // The outage timeout counts from the last byte that arrived.
             if part.missing.start > before {
                 backoff = None;
             }
             // An error behind the last byte is a wrong checksum.
             if part.missing.is_empty() || !backoff.get_or_insert_with(Backoff::start).wait(what.clone()).await {
-                return Err(Broken::Failed(StageFailure::transient(&url, what)));
+                return Err(ReadError::Failed(StageFailure::transient(&url, what)));
             }
         }
     }
 
     /// Asks for what is missing of a part. A part that is the whole object learns its checksum here.
-    async fn get(&self, object: &ObjectUrl, head: &Head, part: &mut Part) -> Result<ByteStream, Broken> {
+    async fn get(&self, object: &ObjectUrl, head: &Head, part: &mut Part) -> Result<ByteStream, ReadError> {
         let range = format!("bytes={}-{}", part.missing.start, part.missing.end - 1);
         let asks_checksum = part.checksum.is_none() && part.missing == (0..head.size);
         let direct = self.try_read("GET", object, Some(&head.etag), (!asks_checksum).then_some(&range));
         if let Some(response) = direct.await {
             if marks_executable(&response) != head.executable {
-                return Err(Broken::Changed);
+                return Err(ReadError::Changed);
             }
             if asks_checksum {
                 part.checksum = Checksum::of_response(&response);
@@ -232,18 +232,18 @@ impl Stage {
         let output = loop {
             let error = match self.ask_to_read(&object.bucket, request).await {
                 Ok(output) => break output,
-                Err(error) if trouble(&error) == Trouble::Changed => return Err(Broken::Changed),
+                Err(error) if trouble(&error) == S3ErrorKind::Changed => return Err(ReadError::Changed),
                 Err(error) => error,
             };
             let failure = Box::pin(self.read_failure(object, &error)).await;
             // A denial that can pass is waited for like an outage.
-            let can_pass = failure.retryable && trouble(&error) == Trouble::Denied;
+            let can_pass = failure.retryable && trouble(&error) == S3ErrorKind::Denied;
             if !can_pass || !backoff.get_or_insert_with(Backoff::start).wait(failure.detail.clone()).await {
-                return Err(Broken::Failed(failure));
+                return Err(ReadError::Failed(failure));
             }
         };
         if is_executable(output.metadata()) != head.executable {
-            return Err(Broken::Changed);
+            return Err(ReadError::Changed);
         }
         if asks_checksum {
             part.checksum = Checksum::of_get(&output);
@@ -263,7 +263,7 @@ impl Part {
         let disk = |error| StageFailure::of_disk(url, &error);
         let (mut batch, mut end) = (Vec::new(), self.missing.start);
         let broken = loop {
-            let more = match timeout(SILENCE, body.try_next()).await {
+            let more = match timeout(READ_TIMEOUT, body.try_next()).await {
                 Ok(Ok(Some(more))) => more,
                 Ok(Ok(None)) if end == self.missing.end => break None,
                 Ok(Ok(None)) => break Some(format!("the response ended {} bytes early", self.missing.end - end)),
@@ -302,7 +302,7 @@ impl Part {
     }
 }
 
-enum Broken {
+enum ReadError {
     /// The object isn't as its head says: it was replaced, or the head is from a list and the object is executable.
     Changed,
     Failed(StageFailure),

@@ -20,7 +20,7 @@ pub struct StageFailure {
 
 /// The kinds of S3 errors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Trouble {
+pub(super) enum S3ErrorKind {
     /// No such bucket, key or upload.
     Missing,
     Denied,
@@ -63,33 +63,35 @@ impl StageFailure {
         E: ProvideErrorMetadata + Error + 'static,
     {
         match trouble(error) {
-            Trouble::Missing if error.code() == Some("NoSuchBucket") => StageFailure::permanent(url, "no such bucket"),
-            Trouble::Missing if error.code() == Some("NoSuchUpload") => {
+            S3ErrorKind::Missing if error.code() == Some("NoSuchBucket") => {
+                StageFailure::permanent(url, "no such bucket")
+            }
+            S3ErrorKind::Missing if error.code() == Some("NoSuchUpload") => {
                 StageFailure::permanent(url, "the upload was aborted on S3")
             }
-            Trouble::Missing => StageFailure::permanent(url, "no such key"),
-            Trouble::Denied => StageFailure::permanent(url, Denial::of(error)),
-            Trouble::Changed => StageFailure::permanent(url, "the object has been replaced"),
-            Trouble::Transient => StageFailure::transient(url, describe(error)),
-            Trouble::Refused => StageFailure::permanent(url, describe(error)),
+            S3ErrorKind::Missing => StageFailure::permanent(url, "no such key"),
+            S3ErrorKind::Denied => StageFailure::permanent(url, Denial::of(error)),
+            S3ErrorKind::Changed => StageFailure::permanent(url, "the object has been replaced"),
+            S3ErrorKind::Transient => StageFailure::transient(url, describe(error)),
+            S3ErrorKind::Refused => StageFailure::permanent(url, describe(error)),
         }
     }
 }
 
 /// Sorts an error by what can be done about it.
-pub(super) fn trouble<E: ProvideErrorMetadata + Error + 'static>(error: &SdkError<E, HttpResponse>) -> Trouble {
+pub(super) fn trouble<E: ProvideErrorMetadata + Error + 'static>(error: &SdkError<E, HttpResponse>) -> S3ErrorKind {
     let SdkError::ServiceError(answer) = error else {
         let is_final = matches!(error, SdkError::ConstructionFailure(_)) || lacks_permission(error);
-        return if is_final { Trouble::Refused } else { Trouble::Transient };
+        return if is_final { S3ErrorKind::Refused } else { S3ErrorKind::Transient };
     };
     // S3's error codes: docs.aws.amazon.com/AmazonS3/latest/API/ErrorResponses.html
     match answer.err().code() {
         Some("SlowDown" | "Throttling" | "ThrottlingException" | "RequestTimeout" | "InternalError") => {
-            return Trouble::Transient;
+            return S3ErrorKind::Transient;
         }
         // Credentials that are renewed in a moment, a clock that is being set.
         Some("ExpiredToken" | "TokenRefreshRequired" | "RequestTimeTooSkewed" | "OperationAborted") => {
-            return Trouble::Transient;
+            return S3ErrorKind::Transient;
         }
         // S3 passes on the errors of KMS with the status 400.
         Some(
@@ -97,28 +99,28 @@ pub(super) fn trouble<E: ProvideErrorMetadata + Error + 'static>(error: &SdkErro
             | "KMS.KMSInternalException"
             | "KMS.DependencyTimeoutException"
             | "KMS.KeyUnavailableException",
-        ) => return Trouble::Transient,
-        Some("KMS.AccessDeniedException") => return Trouble::Denied,
+        ) => return S3ErrorKind::Transient,
+        Some("KMS.AccessDeniedException") => return S3ErrorKind::Denied,
         _ => {}
     }
     match answer.raw().status().as_u16() {
-        404 => Trouble::Missing,
-        401 | 403 => Trouble::Denied,
-        412 => Trouble::Changed,
-        501 | 505 => Trouble::Refused,
-        408 | 429 | 500.. => Trouble::Transient,
+        404 => S3ErrorKind::Missing,
+        401 | 403 => S3ErrorKind::Denied,
+        412 => S3ErrorKind::Changed,
+        501 | 505 => S3ErrorKind::Refused,
+        408 | 429 | 500.. => S3ErrorKind::Transient,
         // A completion may report its failure in the body of a success.
         200..300 => match answer.err().code() {
-            Some("NoSuchUpload" | "NoSuchBucket" | "NoSuchKey") => Trouble::Missing,
-            Some("AccessDenied") => Trouble::Denied,
+            Some("NoSuchUpload" | "NoSuchBucket" | "NoSuchKey") => S3ErrorKind::Missing,
+            Some("AccessDenied") => S3ErrorKind::Denied,
             Some(code) if code.starts_with("Invalid") || code.starts_with("EntityToo") || code == "BadDigest" => {
-                Trouble::Refused
+                S3ErrorKind::Refused
             }
             // A key in the response, such as one in a listing, has a character that XML forbids.
-            None if root_cause(error).contains("non-XML character") => Trouble::Refused,
-            _ => Trouble::Transient,
+            None if root_cause(error).contains("non-XML character") => S3ErrorKind::Refused,
+            _ => S3ErrorKind::Transient,
         },
-        _ => Trouble::Refused,
+        _ => S3ErrorKind::Refused,
     }
 }
 

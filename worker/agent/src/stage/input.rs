@@ -22,7 +22,7 @@ impl Stage {
         grid_prefix: &str,
         owner: &str,
     ) -> Result<(), StageFailure> {
-        let objects: Vec<Vec<Wanted>> = stream::iter(inputs.iter().cloned())
+        let objects: Vec<Vec<InputRequest>> = stream::iter(inputs.iter().cloned())
             .map(|input| self.expand(input, grid_prefix))
             .buffered(MAX_REQUESTS)
             .try_collect()
@@ -36,15 +36,15 @@ impl Stage {
     }
 
     /// The objects of an input: one, or those below a prefix.
-    async fn expand(&self, input: ResolvedInput, grid_prefix: &str) -> Result<Vec<Wanted>, StageFailure> {
+    async fn expand(&self, input: ResolvedInput, grid_prefix: &str) -> Result<Vec<InputRequest>, StageFailure> {
         if input.source.starts_with(proto::web::SCHEME) {
-            return Ok(vec![Wanted::new(Source::Web(input.source), input.path)?]);
+            return Ok(vec![InputRequest::new(Source::Web(input.source), input.path)?]);
         }
         let url = ObjectUrl::parse(&input.source)?;
         url.check_free(grid_prefix)?;
         self.check_folder(Use::Read, &url)?;
         if !input.source.ends_with('/') {
-            return Ok(vec![Wanted::new(Source::Object(url, input.etag), input.path)?]);
+            return Ok(vec![InputRequest::new(Source::Object(url, input.etag), input.path)?]);
         }
         let mut found = Vec::new();
         for (object, head) in self.list_with_heads(&input.source).await? {
@@ -53,7 +53,7 @@ impl Stage {
                 self.check_folder(Use::Read, &object)?;
                 let path = format!("{}/{}", input.path, object.key.strip_prefix(&url.key).unwrap_or(&object.key));
                 progress::expect(head.as_ref().map_or(0, |head| head.size));
-                found.push(Wanted::new(Source::Listed(object, head), path)?);
+                found.push(InputRequest::new(Source::Listed(object, head), path)?);
             }
         }
         if found.is_empty() {
@@ -62,8 +62,8 @@ impl Stage {
         Ok(found)
     }
 
-    async fn bring(&self, directory: &Path, wanted: Wanted, downloads: &Allowance) -> Result<(), StageFailure> {
-        let Wanted { source, path } = wanted;
+    async fn bring(&self, directory: &Path, wanted: InputRequest, downloads: &Allowance) -> Result<(), StageFailure> {
+        let InputRequest { source, path } = wanted;
         let url = source.name();
         let (claim, cached) = match source {
             Source::Object(object, etag) => self.fetch(&object, etag.as_deref()).await?,
@@ -88,7 +88,7 @@ impl Stage {
     }
 }
 
-struct Wanted {
+struct InputRequest {
     source: Source,
     path: String,
 }
@@ -110,13 +110,13 @@ impl Source {
     }
 }
 
-impl Wanted {
-    fn new(source: Source, path: String) -> Result<Wanted, StageFailure> {
+impl InputRequest {
+    fn new(source: Source, path: String) -> Result<InputRequest, StageFailure> {
         if parts(&path).is_none() {
             let what = format!("cannot be put at `{path}`: a path must be relative and without `..`");
             return Err(StageFailure::permanent(&source.name(), what));
         }
-        Ok(Wanted { source, path })
+        Ok(InputRequest { source, path })
     }
 }
 

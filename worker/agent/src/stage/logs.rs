@@ -32,14 +32,14 @@ use crate::{files, logs::spools::time_index, outage::Backoff};
 
 pub use super::log_journal::{LeftLog, Leftover, leftovers};
 
-/// A log of at least so many bytes is an object of its own, and that of the other stream with it.
-const LARGE: u64 = 256 << 10;
+/// From this size on, a log is stored as its own object, and so is the log of the task's other stream.
+const OWN_OBJECT_BYTES: u64 = 256 << 10;
 /// A bundle is closed when it has this many bytes.
 const BUNDLE_LEN: u64 = 4 << 20;
 /// A bundle is closed at the latest this long after its first log.
 const BUNDLE_AGE: Duration = Duration::from_secs(1);
 /// Replaces [`BUNDLE_AGE`] after a Spot notice.
-const HURRIED_AGE: Duration = Duration::from_millis(100);
+const BUNDLE_AGE_AFTER_NOTICE: Duration = Duration::from_millis(100);
 /// The most uploads under way at once.
 const MAX_UPLOADS: usize = 4;
 /// The count of bundle numbers that are reserved on disk at once.
@@ -53,7 +53,7 @@ const READ_BYTES: usize = 256 << 10;
 
 /// Whether the logs of an attempt, of these lengths, are objects of their own.
 pub fn are_long(stdout_bytes: u64, stderr_bytes: u64) -> bool {
-    stdout_bytes.max(stderr_bytes) >= LARGE
+    stdout_bytes.max(stderr_bytes) >= OWN_OBJECT_BYTES
 }
 
 /// The hashes of the chunks of spools, each with its length, one after the other: what a proof is made of.
@@ -89,11 +89,11 @@ struct Inner {
     uploads: Semaphore,
     uploaded: mpsc::UnboundedSender<AttemptKey>,
     hurried: AtomicBool,
-    open: Mutex<Open>,
+    open: Mutex<OpenBundle>,
 }
 
 /// The bundle to which logs are assigned now.
-struct Open {
+struct OpenBundle {
     number: u32,
     bytes: u64,
     spools: Vec<Spools>,
@@ -130,7 +130,7 @@ impl LogUploads {
         let mut numbers = Numbers::open(&stage.inner.cache_dir, session);
         let notes = Notes::open(&stage.inner.cache_dir, session);
         let number = numbers.next();
-        let open = Open { number, bytes: 0, spools: Vec::new(), note: notes.of_bundle(number), numbers };
+        let open = OpenBundle { number, bytes: 0, spools: Vec::new(), note: notes.of_bundle(number), numbers };
         let inner = Inner {
             stage,
             grid_prefix,
@@ -202,7 +202,7 @@ impl Inner {
         let number = open.number;
         if open.spools.is_empty() {
             let inner = shared.clone();
-            let age = if self.hurried.load(Ordering::Relaxed) { HURRIED_AGE } else { BUNDLE_AGE };
+            let age = if self.hurried.load(Ordering::Relaxed) { BUNDLE_AGE_AFTER_NOTICE } else { BUNDLE_AGE };
             self.runtime.spawn(async move {
                 tokio::time::sleep(age).await;
                 inner.close(number);

@@ -16,9 +16,9 @@ const ABORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Uploads that exist before an attempt's outputs are staged.
 #[derive(Default)]
-pub struct Earlier {
+pub struct EarlierUploads {
     /// The prefixes that the outputs had in the attempt before this one, empty where others may have the same: what that one
-    /// left half done is aborted. None for a first attempt, but see [`crate::attempt::record::Memo::taken_over`].
+    /// left half done is aborted. None for a first attempt, but see [`crate::attempt::record::AttemptMemo::taken_over`].
     pub former: Vec<String>,
     /// The uploads that this attempt began while it ran.
     pub streamed: Streamed,
@@ -35,7 +35,7 @@ impl Stage {
         directory: &Path,
         user: u32,
         outputs: &[ResolvedOutput],
-        Earlier { former, mut streamed, node_start }: Earlier,
+        EarlierUploads { former, mut streamed, node_start }: EarlierUploads,
         labels: &UploadLabels,
         grid_prefix: &str,
     ) -> Result<v1::Manifest, StageFailure> {

@@ -21,12 +21,12 @@ use proto::{
 use worker_core::Key;
 
 use super::{Stage, StageFailure, object::ObjectUrl};
-use crate::session::{connection::Coordinators, session_record::Grounds};
+use crate::session::{connection::Coordinators, session_record::SessionRecord};
 
 /// An answer is used for all tasks of its job for so long. Its credentials live for half an hour at least.
 const REUSE: Duration = Duration::from_secs(60);
 /// The most jobs whose answers are kept.
-const MOST_JOBS: usize = 1_024;
+const MAX_JOBS: usize = 1_024;
 
 /// Recent answers, by session and job: another session may be with another grid.
 pub(super) type Answers = Mutex<HashMap<(u64, u64), (Instant, Arc<Folders>)>>;
@@ -53,7 +53,7 @@ impl Stage {
     pub async fn for_owner(
         &self,
         grid: &Arc<Coordinators>,
-        grounds: &Grounds,
+        grounds: &SessionRecord,
         attempt: Key,
     ) -> Result<Stage, StageFailure> {
         // Without a session on record it isn't known whether the grid limits folders.
@@ -116,7 +116,7 @@ impl Source {
             StageFailure { detail: failure.detail, retryable: failure.retryable }
         })?);
         let mut answers = answers();
-        if answers.len() >= MOST_JOBS {
+        if answers.len() >= MAX_JOBS {
             answers.clear();
         }
         answers.insert(job, (Instant::now(), Arc::clone(&folders)));

@@ -25,7 +25,7 @@ pub(super) struct Placer {
 impl Placer {
     /// Like [`place`]; it may take as long as a copy.
     pub fn place(&self, source: &Path, directory: &Path, path: &str) -> io::Result<()> {
-        place(source, directory, path).map(|way| self.lacks_reflinks.store(way == Way::HardLink, Relaxed))
+        place(source, directory, path).map(|way| self.lacks_reflinks.store(way == PlacementMethod::HardLink, Relaxed))
     }
 
     /// Makes a hard link at a free name in a folder that exists, where nothing better can be had. Returns whether it did.
@@ -39,7 +39,7 @@ impl Placer {
 
 /// The method by which a file was placed.
 #[derive(Debug, PartialEq, Eq)]
-enum Way {
+enum PlacementMethod {
     Reflink,
     HardLink,
     Copy,
@@ -47,7 +47,7 @@ enum Way {
 
 /// Puts the content of `source` at `path` below `directory`, making folders; what was there is replaced. No
 /// symbolic link on the way is followed.
-fn place(source: &Path, directory: &Path, path: &str) -> io::Result<Way> {
+fn place(source: &Path, directory: &Path, path: &str) -> io::Result<PlacementMethod> {
     let parts = parts(path).ok_or(io::ErrorKind::InvalidInput)?;
     let (name, folders) = parts.split_last().ok_or(io::ErrorKind::InvalidInput)?;
     let folder = files::folders(directory, folders)?;
@@ -63,7 +63,7 @@ fn remove(folder: &OwnedFd, name: &str) -> io::Result<()> {
 }
 
 /// Shares blocks where the file system can; else shares the file; else copies it.
-fn put(source: &Path, folder: &OwnedFd, name: &str) -> io::Result<Way> {
+fn put(source: &Path, folder: &OwnedFd, name: &str) -> io::Result<PlacementMethod> {
     let mut from = files::open(source)?;
     // The name itself may be as long as names can be.
     let temporary = format!(".{}.staging", blake3::hash(name.as_bytes()));
@@ -73,15 +73,15 @@ fn put(source: &Path, folder: &OwnedFd, name: &str) -> io::Result<Way> {
     let mut to = File::from(openat(folder, &temporary, flags, mode)?);
     if rustix::fs::ioctl_ficlone(&to, &from).is_ok() {
         renameat(folder, &temporary, folder, name)?;
-        return Ok(Way::Reflink);
+        return Ok(PlacementMethod::Reflink);
     }
     if linkat(CWD, source, folder, name, AtFlags::empty()).is_ok() {
         unlinkat(folder, &temporary, AtFlags::empty())?;
-        return Ok(Way::HardLink);
+        return Ok(PlacementMethod::HardLink);
     }
     io::copy(&mut from, &mut to)?;
     renameat(folder, &temporary, folder, name)?;
-    Ok(Way::Copy)
+    Ok(PlacementMethod::Copy)
 }
 
 /// Opens a file for reading; links are followed only as long as they lead to what is below `directory`.

@@ -14,9 +14,9 @@ use worker_core::Key;
 use crate::outage::{LOG_INTERVAL, Limit};
 
 /// Work that is shorter than this is not reported.
-const PATIENCE: Duration = Duration::from_secs(1);
-/// Attempts that the leader is told of at once, the oldest first.
-const TOLD: usize = 16;
+const REPORT_THRESHOLD: Duration = Duration::from_secs(1);
+/// The most attempts in one report to the leader, oldest first.
+const MAX_REPORTED_ATTEMPTS: usize = 16;
 
 tokio::task_local! {
     static WORK: Arc<Work>;
@@ -24,7 +24,7 @@ tokio::task_local! {
 
 /// All staging work that is under way; cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Works {
+pub struct StagingTracker {
     all: Arc<Mutex<Vec<Weak<Work>>>>,
     outage_timeout: Duration,
 }
@@ -36,14 +36,14 @@ struct Work {
     activity: Mutex<&'static str>,
     since: Instant,
     limit: Arc<Limit>,
-    trouble: Mutex<Trouble>,
+    trouble: Mutex<LastFailure>,
     /// Bytes of the transfers that are known, and how many of them have arrived.
     expected: AtomicU64,
     arrived: AtomicU64,
 }
 
 #[derive(Debug, Default)]
-struct Trouble {
+struct LastFailure {
     /// The reason why the last try of a request failed.
     why: Option<String>,
     /// The wait of a request for its service; the success of another request doesn't clear it.
@@ -51,13 +51,13 @@ struct Trouble {
     logged: Option<Instant>,
 }
 
-impl Trouble {
+impl LastFailure {
     fn message(&self) -> Option<&str> {
         self.wait.as_deref().or(self.why.as_deref())
     }
 }
 
-impl Works {
+impl StagingTracker {
     /// Each piece of work waits up to `outage_timeout` for a service that is away.
     pub fn new(outage_timeout: Duration) -> Self {
         Self { all: Arc::default(), outage_timeout }
@@ -85,7 +85,7 @@ impl Works {
         works.iter().filter(|work| is_cancelled(&work.key)).for_each(|work| work.limit.give_up());
     }
 
-    /// The work that has lasted at least [`PATIENCE`]. Call it every few seconds: it also logs failures and forgets
+    /// The work that has lasted at least [`REPORT_THRESHOLD`]. Call it every few seconds: it also logs failures and forgets
     /// finished work.
     pub fn lasting(&self) -> Vec<v1::Staging> {
         let mut works = lock(&self.all);
@@ -95,7 +95,12 @@ impl Works {
         works.sort_by_cached_key(|work| {
             work.arrived.load(Ordering::Relaxed) == 0 && lock(&work.trouble).message().is_none()
         });
-        works.iter().filter(|work| work.since.elapsed() >= PATIENCE).take(TOLD).map(|work| work.tell()).collect()
+        works
+            .iter()
+            .filter(|work| work.since.elapsed() >= REPORT_THRESHOLD)
+            .take(MAX_REPORTED_ATTEMPTS)
+            .map(|work| work.tell())
+            .collect()
     }
 }
 
@@ -130,12 +135,12 @@ pub fn doing(activity: &'static str) {
     });
 }
 
-/// Records the last request's error, if any, for the current work. Does nothing outside [`Works::follow`].
+/// Records the last request's error, if any, for the current work. Does nothing outside [`StagingTracker::follow`].
 pub fn tried(trouble: Option<String>) {
     let _ = WORK.try_with(|work| lock(&work.trouble).why = trouble);
 }
 
-/// Records the wait of the current work for a service, or its end. Returns false outside [`Works::follow`].
+/// Records the wait of the current work for a service, or its end. Returns false outside [`StagingTracker::follow`].
 pub fn waiting(message: Option<&str>) -> bool {
     WORK.try_with(|work| lock(&work.trouble).wait = message.map(str::to_owned)).is_ok()
 }
@@ -194,12 +199,12 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_over_is_forgotten_and_what_is_quick_not_told() {
-        let works = Works::new(Duration::ZERO);
+        let works = StagingTracker::new(Duration::ZERO);
         let key = Key { job: 1, ordinal: 0, attempt: 1 };
         let work = works.follow(key, "fetches its inputs", async {
             tried(Some("S3 answers with 503".to_owned()));
             let entry = WORK.with(Arc::clone);
-            assert!(works.lasting().is_empty() || entry.since.elapsed() >= PATIENCE, "it has only begun");
+            assert!(works.lasting().is_empty() || entry.since.elapsed() >= REPORT_THRESHOLD, "it has only begun");
             let told = entry.tell();
             assert_eq!((told.activity.as_str(), told.trouble.as_str()), ("fetches its inputs", "S3 answers with 503"));
             tried(None);

@@ -8,7 +8,7 @@ use proto::{folders::Use, v1};
 
 use super::{
     MAX_REQUESTS, Stage, StageFailure, UploadLabels,
-    failure::{Trouble, describe, trouble},
+    failure::{S3ErrorKind, describe, trouble},
     object::ObjectUrl,
     upload::{base64, completed},
 };
@@ -118,7 +118,7 @@ impl Stage {
         }
         let failure =
             StageFailure::permanent(&object.to_string(), format!("cannot be completed: {}", describe(&error)));
-        let is_lost = trouble(&error) == Trouble::Missing && error.code() != Some("NoSuchBucket");
+        let is_lost = trouble(&error) == S3ErrorKind::Missing && error.code() != Some("NoSuchBucket");
         let retryable = is_lost || error.code().is_some_and(|code| UPLOAD_ERRORS.contains(&code));
         Err(StageFailure { retryable, ..failure })
     }

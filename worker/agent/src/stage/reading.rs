@@ -13,7 +13,7 @@ use proto::folders::Use;
 
 use super::{
     Stage, StageFailure,
-    failure::{Trouble, trouble},
+    failure::{S3ErrorKind, trouble},
     object::ObjectUrl,
 };
 
@@ -66,7 +66,7 @@ impl Stage {
         error: &SdkError<GetObjectError, HttpResponse>,
     ) -> StageFailure {
         let (url, ObjectUrl { bucket, key }) = (object.to_string(), object);
-        if trouble(error) != Trouble::Denied {
+        if trouble(error) != S3ErrorKind::Denied {
             return StageFailure::of_request(&url, error);
         }
         match Denial::of(error) {

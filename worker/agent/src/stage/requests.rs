@@ -15,9 +15,9 @@ use futures::{StreamExt, TryStreamExt, stream};
 use tokio::{sync::SemaphorePermit, time::timeout};
 
 use super::{
-    MAX_REQUESTS, SILENCE, Stage, StageFailure, TRANSFER_MIB,
+    MAX_REQUESTS, READ_TIMEOUT, Stage, StageFailure, TRANSFER_MIB,
     download::Head,
-    failure::{Trouble, describe, trouble},
+    failure::{S3ErrorKind, describe, trouble},
     object::ObjectUrl,
 };
 use crate::outage;
@@ -72,7 +72,7 @@ impl Stage {
             keep(answer.as_ref().is_err_and(is_throttled).then_some(turn));
             answer
         };
-        outage::retry(send, |error| (trouble(error) == Trouble::Transient).then(|| describe(error))).await
+        outage::retry(send, |error| (trouble(error) == S3ErrorKind::Transient).then(|| describe(error))).await
     }
 
     /// Reads an object of the grid's own that has at most `max_bytes`, and retries while S3 is away.
@@ -85,7 +85,7 @@ impl Stage {
             let mut body = answer.map_err(|error| StageFailure::of_request(url, &error))?.body;
             let mut content = BytesMut::new();
             loop {
-                let more = timeout(SILENCE, body.try_next()).await.map_err(|_| StageFailure::of_silence(url))?;
+                let more = timeout(READ_TIMEOUT, body.try_next()).await.map_err(|_| StageFailure::of_silence(url))?;
                 let Some(bytes) = more.map_err(|error| StageFailure::of_body(url, &error))? else {
                     return Ok(content.freeze());
                 };

@@ -20,7 +20,7 @@ const RECORD_BYTES: usize = 16 << 20;
 /// A task with more objects as its inputs is not reused.
 const INPUT_OBJECTS: usize = 100_000;
 /// The longest that the success of a task waits for its record to be stored.
-const PATIENCE: Duration = Duration::from_secs(20);
+const RECORD_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One object that a task reads, as it is now.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -212,7 +212,7 @@ impl Stage {
             if record.len() > RECORD_BYTES {
                 return Err(StageFailure::permanent(&url, "too many outputs"));
             }
-            let put = tokio::time::timeout(PATIENCE, self.put_object(&url, record.into())).await;
+            let put = tokio::time::timeout(RECORD_TIMEOUT, self.put_object(&url, record.into())).await;
             put.map_err(|elapsed| StageFailure::transient(&url, elapsed))?
         };
         if let Err(failure) = stored.await {

@@ -11,7 +11,7 @@ use proto::folders::Use;
 
 use super::{
     ResolvedOutput, Stage, StageFailure,
-    failure::{Trouble, trouble},
+    failure::{S3ErrorKind, trouble},
     object::ObjectUrl,
     select::Selected,
 };
@@ -20,7 +20,7 @@ use super::{
 /// bucket's lifecycle rule.
 const PAGES: usize = 10;
 /// The timeout of the whole cleanup, on which the task doesn't depend.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most buckets for which a denied cleanup is logged.
 const MAX_WARNINGS: usize = 100;
 
@@ -42,14 +42,14 @@ impl Stage {
                 }
             }
         };
-        if tokio::time::timeout(PATIENCE, aborted).await.is_err() {
+        if tokio::time::timeout(CLEANUP_TIMEOUT, aborted).await.is_err() {
             tracing::debug!("uploads of earlier attempts are left to the bucket's lifecycle rule");
         }
     }
 
-    /// Aborts the uploads below `prefix` that `is_left` selects by key and id, as far as S3 allows it within [`PATIENCE`].
+    /// Aborts the uploads below `prefix` that `is_left` selects by key and id, as far as S3 allows it within [`CLEANUP_TIMEOUT`].
     pub(super) async fn abort_left(&self, prefix: &str, is_left: impl Fn(&str, &str) -> bool) {
-        match tokio::time::timeout(PATIENCE, Box::pin(self.abort_among(prefix, is_left))).await {
+        match tokio::time::timeout(CLEANUP_TIMEOUT, Box::pin(self.abort_among(prefix, is_left))).await {
             Ok(Ok(())) => {}
             Ok(Err(failure)) => tracing::debug!(%failure, "cannot look for uploads of earlier attempts"),
             Err(_) => tracing::debug!(prefix, "uploads are left to the bucket's lifecycle rule"),
@@ -67,7 +67,7 @@ impl Stage {
             };
             let page = match self.buckets().await.send(&bucket, request).await {
                 Ok(page) => page,
-                Err(error) if trouble(&error) == Trouble::Denied => {
+                Err(error) if trouble(&error) == S3ErrorKind::Denied => {
                     self.warn_of_uploads(&bucket, "s3:ListBucketMultipartUploads");
                     return Ok(());
                 }

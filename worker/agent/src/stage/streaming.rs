@@ -24,16 +24,16 @@ use super::{
 };
 use crate::{isolation::task_user::Rights, stage::progress};
 
-/// The time between two looks at the task's directory, at least.
-const PERIOD: Duration = Duration::from_secs(1);
-/// A pause is at least so many times as long as the look before it took.
-const REST: u32 = 20;
+/// The shortest interval between two scans of the task's directory.
+const MIN_SCAN_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a scan is at least this multiple of the scan's duration.
+const SCAN_PAUSE_FACTOR: u32 = 20;
 /// The pause after a failed request.
-const AFTER_FAILURE: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_secs(30);
 /// The most files of one attempt that are streamed; the others wait for its end.
 const MAX_FILES: usize = 10_000;
 /// An older upload may have been aborted by the bucket's lifecycle rule, which counts in days.
-const SURELY_ALIVE: Duration = Duration::from_secs(3_600);
+const MAX_UPLOAD_AGE: Duration = Duration::from_secs(3_600);
 
 /// The outputs to stream, and their location.
 pub struct Source {
@@ -57,15 +57,15 @@ pub struct Streamer {
 
 /// The files that were seen, by the URLs of their objects. Dropping it aborts their uploads.
 #[derive(Default)]
-pub struct Streamed(HashMap<String, Seen>);
+pub struct Streamed(HashMap<String, ObservedFile>);
 
-struct Seen {
+struct ObservedFile {
     size: u64,
-    begun: Option<Begun>,
+    begun: Option<StartedUpload>,
 }
 
 /// The upload of a file that may still change.
-pub(super) struct Begun {
+pub(super) struct StartedUpload {
     upload: Upload,
     since: Instant,
     /// Whether the upload is marked as executable, which can't be changed later.
@@ -123,7 +123,7 @@ impl Drop for Streamer {
 }
 
 impl Streamed {
-    pub(super) fn take(&mut self, file: &Selected) -> Option<Begun> {
+    pub(super) fn take(&mut self, file: &Selected) -> Option<StartedUpload> {
         self.0.remove(&file.object.to_string())?.begun.filter(|begun| begun.executable == file.executable)
     }
 
@@ -134,11 +134,11 @@ impl Streamed {
 
 impl Stage {
     async fn stream(self, source: Arc<Source>, mut stopped: watch::Receiver<bool>) -> Streamed {
-        let (mut streamed, mut pause) = (Streamed::default(), PERIOD);
+        let (mut streamed, mut pause) = (Streamed::default(), MIN_SCAN_INTERVAL);
         while timeout(pause, stopped.changed()).await.is_err() {
             let (began, walked) = (Instant::now(), Arc::clone(&source));
             let files = tokio::task::spawn_blocking(move || walked.files()).await;
-            pause = PERIOD.max(began.elapsed() * REST);
+            pause = MIN_SCAN_INTERVAL.max(began.elapsed() * SCAN_PAUSE_FACTOR);
             // The task may have renamed something during the walk. A lasting error is reported at its end.
             let Ok(Some(files)) = files else { continue };
             let (stage, source, stopped) = (&self, &*source, &stopped);
@@ -155,7 +155,7 @@ impl Stage {
                     Ok(seen) => drop(streamed.0.insert(url, seen)),
                     Err(failure) => {
                         tracing::debug!(%failure, "cannot stream an output");
-                        pause = pause.max(AFTER_FAILURE);
+                        pause = pause.max(RETRY_DELAY);
                     }
                 }
             }
@@ -169,9 +169,9 @@ impl Stage {
         &self,
         source: &Source,
         file: &Selected,
-        seen: Option<Seen>,
+        seen: Option<ObservedFile>,
         stopped: &watch::Receiver<bool>,
-    ) -> Result<Seen, StageFailure> {
+    ) -> Result<ObservedFile, StageFailure> {
         let (size, full) = (file.size, file.size / PART_LEN);
         let rests = seen.as_ref().is_some_and(|seen| seen.size == size);
         let begun = seen.and_then(|seen| seen.begun).filter(|begun| begun.executable == file.executable);
@@ -181,15 +181,15 @@ impl Stage {
         let due = first..if rests { size.div_ceil(PART_LEN) } else { full };
         // The parts of a file that outgrows S3's number of parts have other borders.
         if due.is_empty() || part_len(size) != PART_LEN || *stopped.borrow() {
-            return Ok(Seen { size, begun });
+            return Ok(ObservedFile { size, begun });
         }
         let opened = open(&source.directory, source.user, &file.path).ok().filter(|(_, now)| *now >= size);
-        let Some(opened) = opened.map(|(opened, _)| Arc::new(opened)) else { return Ok(Seen { size, begun }) };
+        let Some(opened) = opened.map(|(opened, _)| Arc::new(opened)) else { return Ok(ObservedFile { size, begun }) };
         let mut begun = match begun {
             Some(begun) => begun,
             None => {
                 let upload = self.begin_upload(&file.object, source.labels.with_mode(file.executable)).await?;
-                Begun { upload, since: Instant::now(), executable: file.executable, parts: Vec::new() }
+                StartedUpload { upload, since: Instant::now(), executable: file.executable, parts: Vec::new() }
             }
         };
         begun.parts.truncate(first as usize);
@@ -197,7 +197,7 @@ impl Stage {
         let more: Vec<_> =
             due.map(|number| begun.part(&opened, size, number)).buffered(MAX_TRANSFERS).try_collect().await?;
         begun.parts.extend(more);
-        Ok(Seen { size, begun: Some(begun) })
+        Ok(ObservedFile { size, begun: Some(begun) })
     }
 }
 
@@ -209,10 +209,10 @@ impl Source {
     }
 }
 
-impl Begun {
+impl StartedUpload {
     /// Makes the upload equal to the file as its task has left it. `None`: the file needs a new upload.
     pub async fn finish(mut self, file: &Arc<File>, size: u64) -> Option<(Upload, Vec<Part>)> {
-        if self.since.elapsed() > SURELY_ALIVE {
+        if self.since.elapsed() > MAX_UPLOAD_AGE {
             // Sending the last part again shows whether the upload is still there.
             self.parts.truncate(part_count(size) as usize - 1);
         }

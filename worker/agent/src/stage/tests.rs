@@ -72,7 +72,7 @@ impl Grid {
     async fn take(&self, glob: &str, prefix: &str) -> Result<Manifest, StageFailure> {
         let output =
             ResolvedOutput { glob: glob.into(), prefix: prefix.into(), optional: false, current_staging: true };
-        self.stage.stage_out(&self.directory(), 0, &[output], Earlier::default(), &labels(1), PREFIX).await
+        self.stage.stage_out(&self.directory(), 0, &[output], EarlierUploads::default(), &labels(1), PREFIX).await
     }
 
     fn cached(&self) -> usize {
@@ -308,7 +308,7 @@ async fn who_takes_a_task_over_aborts_what_was_left_half_done() {
     grid.leave("a", "a");
     grid.leave("b", "b");
     let take = async |prefix: &str, former: &[String]| {
-        let earlier = Earlier { former: former.to_vec(), ..Earlier::default() };
+        let earlier = EarlierUploads { former: former.to_vec(), ..EarlierUploads::default() };
         grid.stage.stage_out(&grid.directory(), 0, &[output(prefix)], earlier, &labels(1), PREFIX).await.unwrap()
     };
     let open = async || {

@@ -18,11 +18,11 @@ use tokio::sync::SemaphorePermit;
 pub(super) use self::copy::Original;
 use super::{
     MAX_TRANSFERS, PART_LEN, Stage, StageFailure, UploadLabels,
-    failure::{Trouble, describe, trouble},
+    failure::{S3ErrorKind, describe, trouble},
     object::ObjectUrl,
     on_disk, place,
     select::Selected,
-    streaming::Begun,
+    streaming::StartedUpload,
 };
 use crate::{isolation::task_user::Rights, stage::progress};
 
@@ -37,7 +37,7 @@ impl Stage {
         user: u32,
         selected: &Selected,
         labels: &UploadLabels,
-        begun: Option<Begun>,
+        begun: Option<StartedUpload>,
     ) -> Result<v1::ManifestEntry, StageFailure> {
         let Selected { path, object, .. } = selected;
         let (file, size) = open(directory, user, path)?;
@@ -100,7 +100,9 @@ impl Stage {
             |client: Client| client.abort_multipart_upload().bucket(bucket).key(key).upload_id(upload_id).send();
         match self.ask(bucket, abort).await {
             Ok(_) => {}
-            Err(error) if trouble(&error) == Trouble::Denied => self.warn_of_uploads(bucket, "s3:AbortMultipartUpload"),
+            Err(error) if trouble(&error) == S3ErrorKind::Denied => {
+                self.warn_of_uploads(bucket, "s3:AbortMultipartUpload")
+            }
             Err(error) => tracing::debug!(%object, error = %describe(&error), "cannot abort an upload"),
         }
     }

@@ -4,7 +4,7 @@ use std::{io, os::unix::fs::FileExt, path::PathBuf, sync::Arc};
 
 use aws_smithy_checksums::ChecksumAlgorithm;
 use futures::FutureExt;
-use millgrid_http::download::{Failure, Options};
+use millgrid_http::download::{DownloadError, Options};
 
 use super::{
     Stage, StageFailure,
@@ -17,7 +17,7 @@ use crate::{outage, stage::progress::Transfer};
 #[derive(Debug, thiserror::Error)]
 enum WebError {
     #[error(transparent)]
-    Server(#[from] Failure),
+    Server(#[from] DownloadError),
     #[error(transparent)]
     Local(#[from] StageFailure),
 }

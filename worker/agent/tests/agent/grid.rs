@@ -29,7 +29,7 @@ use tonic::{
 };
 
 /// The timeout of every wait; long enough for a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 const S3_ACCESS_KEY: &str = "test";
 const S3_SECRET_KEY: &str = "test-secret";
@@ -219,7 +219,7 @@ impl Grid {
 
     /// The next stream that a worker opens, and what it says first.
     pub async fn connection(&mut self) -> (Connection, OpenSession) {
-        let next = timeout(PATIENCE, self.connections.recv()).await;
+        let next = timeout(TIMEOUT, self.connections.recv()).await;
         let mut connection = next.unwrap_or_else(|_| panic!("no worker came\n{}", self.log())).unwrap();
         match connection.message().await {
             Up::Open(open) => (connection, open),
@@ -303,7 +303,7 @@ impl Connection {
 
     pub async fn message(&mut self) -> Up {
         loop {
-            let next = timeout(PATIENCE, self.up.next()).await.expect("the worker says nothing");
+            let next = timeout(TIMEOUT, self.up.next()).await.expect("the worker says nothing");
             match next.expect("the worker hung up").expect("the stream broke").message.unwrap() {
                 Up::Renew(renew) => {
                     if self.renews {
@@ -425,7 +425,7 @@ pub fn summary(ended: &Ended) -> (Cause, i32, i32) {
 
 /// Polls until the condition holds.
 pub fn await_true(mut condition: impl FnMut() -> bool) {
-    let until = std::time::Instant::now() + PATIENCE;
+    let until = std::time::Instant::now() + TIMEOUT;
     while !condition() {
         assert!(std::time::Instant::now() < until, "it never became true");
         std::thread::sleep(Duration::from_millis(5));

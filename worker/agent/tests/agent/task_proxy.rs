@@ -1,6 +1,6 @@
 //! Calls that tasks make through their worker: handed on with the attempt's name, as long as it runs.
 
-use crate::grid::{Grid, PATIENCE, await_true, command, key, read};
+use crate::grid::{Grid, TIMEOUT, await_true, command, key, read};
 use proto::inside::{ATTEMPT_HEADER, TOKEN_HEADER};
 use proto::v1::{
     AttemptKey, FetchBlobRequest, Instructions, Kill, WorkerMessage, coordinator_message::Message as Down,
@@ -70,7 +70,7 @@ async fn a_tasks_calls_are_handed_on_until_it_ends() {
     let mut answers = client.session(with(&token, stream)).await.unwrap().into_inner();
     let kill = Kill { attempt: Some(key(1, 0)), ..Kill::default() };
     session.send(Down::Instructions(Instructions { index: 2, kills: vec![kill], ..Default::default() }));
-    let ended = timeout(PATIENCE, answers.message()).await.unwrap().unwrap_err();
+    let ended = timeout(TIMEOUT, answers.message()).await.unwrap().unwrap_err();
     assert_eq!(ended.code(), Code::PermissionDenied, "{ended}");
     assert_eq!(whose(&mut client, &token).await.unwrap_err().code(), Code::PermissionDenied);
     assert_eq!(whose(&mut client, &other).await.unwrap(), "1.1.1", "others go on");

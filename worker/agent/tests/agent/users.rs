@@ -11,7 +11,7 @@ use crate::grid::{Agent, Grid, await_true, command, key, read, summary};
 use proto::v1::{Blob, Cause, ForkServer, Input, JobSpec, LocalFile, LogStream, Output, Resources, report_item::Item};
 
 /// The default configuration of a worker that root starts.
-const BY_DEFAULT: &str = "# no task_users\n";
+const DEFAULT_CONFIG: &str = "# no task_users\n";
 
 /// A grid in a folder that other users can reach, and its worker's starter; `None` skips the test unless run as root.
 async fn start() -> Option<(Grid, impl Fn(&Grid) -> Agent)> {
@@ -22,7 +22,7 @@ async fn start() -> Option<(Grid, impl Fn(&Grid) -> Agent)> {
     let grid = Grid::start().await;
     fs::set_permissions(grid.state_dir().parent().unwrap(), Permissions::from_mode(0o711)).unwrap();
     let endpoint = grid.start_s3().await;
-    let worker = move |grid: &Grid| grid.start_worker(&format!("{BY_DEFAULT}s3_endpoint = '{endpoint}'"));
+    let worker = move |grid: &Grid| grid.start_worker(&format!("{DEFAULT_CONFIG}s3_endpoint = '{endpoint}'"));
     Some((grid, worker))
 }
 

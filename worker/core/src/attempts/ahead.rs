@@ -10,11 +10,11 @@ use std::{collections::BTreeMap, sync::Arc};
 use proto::v1::{Cause, Resources, Returned, report_item::Item};
 
 use super::{Attempt, AttemptState, Attempts};
-use crate::{Core, Effect, Failure, Key, Task};
+use crate::{AttemptError, Core, Effect, Key, Task};
 
 /// An attempt's share of the machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Room {
+pub(crate) enum ResourceHold {
     /// No resources.
     None,
     /// The resources that the attempt asks for.
@@ -25,8 +25,8 @@ pub(crate) enum Room {
 
 /// A process that was ordered to be killed and belongs to no attempt of ours.
 #[derive(Debug)]
-pub(crate) struct Dying {
-    pub(crate) room: Room,
+pub(crate) struct DyingProcess {
+    pub(crate) room: ResourceHold,
     pub(crate) resources: Resources,
 }
 
@@ -45,18 +45,18 @@ impl Successors {
 }
 
 impl AttemptState {
-    pub(super) fn room(&self) -> Room {
+    pub(super) fn room(&self) -> ResourceHold {
         match self {
-            Self::Waiting { .. } | Self::Reported => Room::None,
+            Self::Waiting { .. } | Self::Reported => ResourceHold::None,
             Self::PreparingAhead { after, .. } | Self::Ordered { after } | Self::Withdrawn { after } => {
-                Room::Awaited(*after)
+                ResourceHold::Awaited(*after)
             }
             Self::Preparing { .. }
             | Self::Ready { .. }
             | Self::Spawning
             | Self::Running { .. }
             | Self::StagingOut { .. }
-            | Self::Saving { .. } => Room::Held,
+            | Self::Saving { .. } => ResourceHold::Held,
         }
     }
 }
@@ -110,8 +110,8 @@ impl Attempts {
     /// An attempt whose room nobody awaits, and behind which a chain would be no longer than `length`.
     fn predecessor(&self, resources: &Resources, length: usize) -> Option<Key> {
         let before = |key: &Key| match self.all.get(key)?.stage.room() {
-            Room::Awaited(before) => Some(before),
-            Room::None | Room::Held => None,
+            ResourceHold::Awaited(before) => Some(before),
+            ResourceHold::None | ResourceHold::Held => None,
         };
         let free = |(key, attempt): &(&Key, &Attempt)| {
             attempt.precedes(resources)
@@ -144,16 +144,16 @@ impl Core {
     }
 
     /// Frees the room of an attempt that has ended or won't start, or passes it to the successor.
-    pub(crate) fn leave_room(&mut self, key: Key, room: Room, resources: &Resources) {
+    pub(crate) fn leave_room(&mut self, key: Key, room: ResourceHold, resources: &Resources) {
         match room {
-            Room::None => {}
-            Room::Awaited(predecessor) => {
+            ResourceHold::None => {}
+            ResourceHold::Awaited(predecessor) => {
                 self.attempts.successors.remove(predecessor);
                 if let Some(successor) = self.attempts.successors.remove(key) {
                     self.move_up(successor, predecessor);
                 }
             }
-            Room::Held => {
+            ResourceHold::Held => {
                 self.slots.give(resources);
                 if let Some(successor) = self.attempts.successors.remove(key) {
                     self.slots.take(resources);
@@ -166,8 +166,8 @@ impl Core {
     /// Whether an attempt is being prepared to follow one that was withdrawn or stopped before its turn.
     pub(super) fn follows_leaver(&self, key: &Key) -> bool {
         self.attempts.prepared_after(key).is_some_and(|after| match self.attempts.all.get(&after) {
-            Some(attempt) => attempt.stage.room() != Room::Held && !self.attempts.waits(&after),
-            None => self.dying.get(&after).is_some_and(|dying| dying.room != Room::Held),
+            Some(attempt) => attempt.stage.room() != ResourceHold::Held && !self.attempts.waits(&after),
+            None => self.dying.get(&after).is_some_and(|dying| dying.room != ResourceHold::Held),
         })
     }
 
@@ -182,7 +182,7 @@ impl Core {
         {
             *after = predecessor;
         } else if let Some(dying) = self.dying.get_mut(&key) {
-            dying.room = Room::Awaited(predecessor);
+            dying.room = ResourceHold::Awaited(predecessor);
         }
     }
 
@@ -195,7 +195,7 @@ impl Core {
                 stage => unreachable!("{key} awaits no room: {stage:?}"),
             };
         } else if let Some(dying) = self.dying.get_mut(&key) {
-            dying.room = Room::Held;
+            dying.room = ResourceHold::Held;
         }
     }
 
@@ -219,7 +219,7 @@ impl Core {
     /// Lets an attempt that awaits a room hold one of its own.
     fn take_own_room(&mut self, key: Key) {
         let Some(attempt) = self.attempts.all.get(&key) else { return };
-        let Room::Awaited(predecessor) = attempt.stage.room() else { return };
+        let ResourceHold::Awaited(predecessor) = attempt.stage.room() else { return };
         self.slots.take(&attempt.resources);
         self.attempts.successors.remove(predecessor);
         self.succeed(key);
@@ -254,7 +254,8 @@ impl Core {
         }
         if attempt.is_node && self.reclaim.is_some() {
             // The other nodes are stopped because of this one, and the job's owner should learn why.
-            return self.end_with(key, Failure { cause: Cause::SpotReclaimed, detail: String::new(), retryable: true });
+            return self
+                .end_with(key, AttemptError { cause: Cause::SpotReclaimed, detail: String::new(), retryable: true });
         }
         self.report(key, Item::Returned(Returned {}));
     }

@@ -6,7 +6,7 @@
 use proto::v1::{Cause, Ended, JobSpec};
 
 use super::AttemptState;
-use crate::{Core, Effect, End, Exit, Failure, Key};
+use crate::{AttemptError, Core, Effect, End, Exit, Key};
 
 const SIGTERM: i32 = 15;
 /// The exit codes of a shell whose program died of SIGILL, SIGABRT, SIGBUS, SIGFPE, SIGKILL or SIGSEGV.
@@ -36,7 +36,7 @@ pub(super) fn ended_in_order(exit: &Exit) -> bool {
 }
 
 impl Core {
-    pub(crate) fn checkpoint_saved(&mut self, key: Key, result: Result<(), Failure>) {
+    pub(crate) fn checkpoint_saved(&mut self, key: Key, result: Result<(), AttemptError>) {
         let Some(attempt) = self.attempts.all.get_mut(&key) else { return };
         let AttemptState::Saving { exit, kill } = &mut attempt.stage else { return };
         let (mut exit, kill) = (std::mem::take(exit), *kill);
@@ -59,7 +59,7 @@ impl Core {
             _ => "within the time that its stop allowed",
         };
         let detail = format!("the last checkpoint was not saved {limit}");
-        self.checkpoint_saved(key, Err(Failure { cause, detail, retryable: true }));
+        self.checkpoint_saved(key, Err(AttemptError { cause, detail, retryable: true }));
     }
 
     /// Takes note of an end that the grid has accepted. A task with outputs has succeeded only when they are published,

@@ -4,19 +4,19 @@ use bytes::Bytes;
 use proto::v1::{Cause, Ended, Manifest, ReportItem, Returned, report_item::Item};
 
 use super::{
-    AttemptState, Dying,
+    AttemptState, DyingProcess,
     checkpoints::ended_in_order,
     nodes::LOST_COMMAND,
     stops::{may_be_retried, yields_to_own_end},
 };
 use crate::{
-    Core, Effect, End, Exit, Failure, Key,
+    AttemptError, Core, Effect, End, Exit, Key,
     timing::{DETAIL_BYTES, TINY_MS},
 };
 
 impl Core {
     pub(crate) fn exited(&mut self, key: Key, mut exit: Exit) {
-        if let Some(Dying { room, resources }) = self.dying.remove(&key) {
+        if let Some(DyingProcess { room, resources }) = self.dying.remove(&key) {
             self.leave_room(key, room, &resources);
             self.forget.push(key);
             self.effects.push(Effect::Discard { key, logs: false });
@@ -71,7 +71,7 @@ impl Core {
         }
     }
 
-    pub(crate) fn staged_out(&mut self, key: Key, result: Result<Manifest, Failure>) {
+    pub(crate) fn staged_out(&mut self, key: Key, result: Result<Manifest, AttemptError>) {
         let Some(attempt) = self.attempts.all.get_mut(&key) else { return };
         let AttemptState::StagingOut { exit } = &mut attempt.stage else { return };
         let exit = std::mem::take(exit);
@@ -93,7 +93,7 @@ impl Core {
     }
 
     /// Reports the end of a process together with what became of its uploads.
-    pub(super) fn report_staging(&mut self, key: Key, exit: Exit, result: Result<Manifest, Failure>) {
+    pub(super) fn report_staging(&mut self, key: Key, exit: Exit, result: Result<Manifest, AttemptError>) {
         let unproven = exit.unproven;
         let mut ended = ended(exit, None);
         match result {
@@ -135,7 +135,7 @@ impl Core {
         }
     }
 
-    pub(crate) fn build_failed(&mut self, key: Key, failure: Failure, logs: Exit) {
+    pub(crate) fn build_failed(&mut self, key: Key, failure: AttemptError, logs: Exit) {
         if self.attempts.all.get(&key).is_some_and(|attempt| matches!(attempt.stage, AttemptState::Preparing { .. })) {
             let Exit { stderr_bytes, log_bundle, log_proof, .. } = logs;
             let ended = Ended { stderr_bytes, log_bundle, log_proof, ..unstarted(failure, self.wall_ms) };
@@ -150,11 +150,11 @@ impl Core {
         attempt.kept = false;
         let cause = attempt.kill.filter(|cause| !matches!(cause, Cause::ExitCode | Cause::Gang));
         let (cause, retryable) = (cause.unwrap_or(Cause::WorkerLost), cause.is_none_or(may_be_retried));
-        self.end_with(key, Failure { cause, detail: "the worker's keeper died".to_owned(), retryable });
+        self.end_with(key, AttemptError { cause, detail: "the worker's keeper died".to_owned(), retryable });
     }
 
     /// Ends an attempt that has no exit to tell of.
-    pub(super) fn end_with(&mut self, key: Key, failure: Failure) {
+    pub(super) fn end_with(&mut self, key: Key, failure: AttemptError) {
         let start_time_ms = match self.attempts.all.get(&key).map(|attempt| &attempt.stage) {
             Some(AttemptState::Running { start_time_ms }) => *start_time_ms,
             _ => 0,
@@ -224,7 +224,7 @@ impl Core {
             | AttemptState::Running { .. } => {
                 // The slot stays occupied until the keeper reports the exit.
                 self.effects.push(Effect::Stop { key, immediately: true });
-                self.dying.insert(key, Dying { room, resources: attempt.resources });
+                self.dying.insert(key, DyingProcess { room, resources: attempt.resources });
             }
             AttemptState::StagingOut { .. } | AttemptState::Saving { .. } => {
                 self.effects.push(Effect::BreakOff { key });
@@ -283,7 +283,7 @@ fn ended(exit: Exit, kill: Option<Cause>) -> Ended {
     }
 }
 
-pub(super) fn unstarted(failure: Failure, wall_ms: i64) -> Ended {
+pub(super) fn unstarted(failure: AttemptError, wall_ms: i64) -> Ended {
     Ended {
         cause: failure.cause.into(),
         detail: clip(failure.detail),

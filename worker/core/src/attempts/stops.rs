@@ -3,7 +3,7 @@
 use proto::v1::{Cause, Kill, Resources};
 
 use super::{Attempt, AttemptState, ends::unstarted, limits::Limit};
-use crate::{Core, Effect, Failure, Key};
+use crate::{AttemptError, Core, Effect, Key};
 
 impl Core {
     /// Whether the grid has stopped the attempt for good. Its last checkpoint is saved, but nobody should wait for S3 then.
@@ -21,7 +21,7 @@ impl Core {
         if self.ended.contains(&key) || self.dying.contains_key(&key) {
             return;
         }
-        let failure = || Failure { cause, detail: String::new(), retryable: may_be_retried(cause) };
+        let failure = || AttemptError { cause, detail: String::new(), retryable: may_be_retried(cause) };
         let Some(attempt) = self.attempts.all.get_mut(&key) else {
             // The grant never arrived, or was lost with the previous agent. The grid still needs an end.
             let attempt = Attempt {

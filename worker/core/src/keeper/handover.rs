@@ -5,7 +5,7 @@ use crate::{End, Exit};
 
 /// The progress of an order. Without a number and an exit it waits.
 #[derive(Debug)]
-pub struct Course {
+pub struct OrderProgress {
     /// The driver's number of the process, while that runs.
     pub number: Option<u32>,
     /// The exit, once the process has ended.
@@ -22,18 +22,18 @@ pub struct Course {
 
 impl<T> Process<T> {
     /// The order's progress; none while its process is starting or ending: part of its state is then with the driver.
-    pub fn course(&self) -> Option<Course> {
+    pub fn course(&self) -> Option<OrderProgress> {
         let Self { order: _, ref phase, start_time_ms, start_boot_ms, reason, signal, timer } = *self;
         let (number, exit, told) = (self.number(), self.exit().cloned(), reason.zip(signal));
-        let course = Course { number, exit, start_time_ms, start_boot_ms, told, timer };
+        let course = OrderProgress { number, exit, start_time_ms, start_boot_ms, told, timer };
         (!matches!(phase, Phase::Starting | Phase::Leaving)).then_some(course)
     }
 }
 
 impl<T> Table<T> {
     /// Enters a process of an earlier table as it was there, in any order. Nothing is told to the agent.
-    pub fn restore(&mut self, order: Order<T>, course: Course) {
-        let Course { number, exit, start_time_ms, start_boot_ms, told, timer } = course;
+    pub fn restore(&mut self, order: Order<T>, course: OrderProgress) {
+        let OrderProgress { number, exit, start_time_ms, start_boot_ms, told, timer } = course;
         let (key, (reason, signal)) = (order.key, told.unzip());
         let phase = exit.map(Phase::Ended).or(number.map(Phase::Running)).unwrap_or(Phase::Waiting);
         if matches!(phase, Phase::Waiting) {

@@ -9,7 +9,7 @@ use std::{
 use rustix::fs::{Access, access};
 
 /// The leaf for the worker's own processes, in version 2.
-const OWN: &str = "millgrid-worker";
+const WORKER_LEAF: &str = "millgrid-worker";
 /// The cgroups of tasks are named `millgrid-task-KEEPER-NUMBER`.
 const PREFIX: &str = "millgrid-task-";
 
@@ -36,7 +36,7 @@ impl Hierarchy {
     /// Version 2 is used only when the cgroup holds nothing but this worker, as under systemd with `Delegate=yes`.
     fn unified(own: PathBuf) -> Option<Hierarchy> {
         // An earlier keeper has moved the agent into the leaf.
-        let root = if own.ends_with(OWN) { own.parent()?.to_owned() } else { own };
+        let root = if own.ends_with(WORKER_LEAF) { own.parent()?.to_owned() } else { own };
         let offered = fs::read_to_string(root.join("cgroup.controllers")).ok()?;
         let has = |controller| offered.split_whitespace().any(|offered| offered == controller);
         let is_usable =
@@ -54,9 +54,9 @@ impl Hierarchy {
     /// Hands the controllers down. Version 2 allows that only in a cgroup without processes, so these move to a leaf.
     pub(super) fn delegate(&self) -> io::Result<()> {
         let Hierarchy::Unified { root, has_cpu, has_pids } = self else { return Ok(()) };
-        fs::create_dir_all(root.join(OWN))?;
+        fs::create_dir_all(root.join(WORKER_LEAF))?;
         for pid in fs::read_to_string(root.join("cgroup.procs"))?.lines() {
-            fs::write(root.join(OWN).join("cgroup.procs"), pid)?;
+            fs::write(root.join(WORKER_LEAF).join("cgroup.procs"), pid)?;
         }
         let wanted = ["+memory", if *has_cpu { " +cpu" } else { "" }, if *has_pids { " +pids" } else { "" }];
         fs::write(root.join("cgroup.subtree_control"), wanted.concat())

@@ -19,7 +19,7 @@ const MAX_DEPTH: usize = 512;
 /// Folders with more entries than this also count as larger than any limit, which bounds a walk.
 const MAX_ENTRIES: usize = 20_000_000;
 /// The entries of a [`Walk::Brief`].
-const BRIEF_ENTRIES: usize = 10_000;
+const MAX_BRIEF_WALK_ENTRIES: usize = 10_000;
 /// A twentieth of a disk's inodes is to stay free, and at most so many.
 const RESERVED_FILES: u64 = 100_000;
 
@@ -113,7 +113,7 @@ pub(super) fn measure(folder: &Path, unit: Unit, walk: Walk) -> u64 {
     let mut path: Vec<Dir> = open(CWD, folder).into_iter().collect();
     let mut sum = 0u64;
     for step in 0..MAX_ENTRIES {
-        if walk == Walk::Brief && step == BRIEF_ENTRIES {
+        if walk == Walk::Brief && step == MAX_BRIEF_WALK_ENTRIES {
             return sum;
         }
         let Some(current) = path.last_mut() else { return sum };

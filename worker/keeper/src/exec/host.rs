@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// The pause after a failed accept, e.g. for want of descriptors.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Both ends of a guest's standard input, output and error.
 struct Ends {
@@ -49,7 +49,7 @@ pub(crate) fn run(shared: &Arc<Shared>, listener: &UnixListener) -> ! {
             thread::Builder::new().name("guest".into()).spawn(move || serve(&shared, &Arc::new(control)))
         };
         if listener.accept().and_then(begin).is_err() {
-            thread::sleep(PAUSE);
+            thread::sleep(ACCEPT_RETRY_DELAY);
         }
     }
 }

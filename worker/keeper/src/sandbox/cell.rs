@@ -21,7 +21,7 @@ use super::{checked, during, firewall::Firewall, init::Init, landlock, mounts, s
 use crate::{
     protocol::{self, Network},
     spawn::Stack,
-    task_tag::Mark,
+    task_tag::TaskTag,
     usage::Usage,
 };
 
@@ -117,10 +117,10 @@ impl Sandbox {
 
     /// The processes of the task with this mark that have lost their parents. In a cell they go to its init, not to the
     /// keeper.
-    pub fn orphans(&self, mark: Option<Mark>) -> Vec<i32> {
+    pub fn orphans(&self, mark: Option<TaskTag>) -> Vec<i32> {
         let mut orphans = self.init.children();
         if self.tenant == Tenant::Server {
-            orphans.retain(|pid| Mark::of(*pid) == mark);
+            orphans.retain(|pid| TaskTag::of(*pid) == mark);
         }
         orphans
     }

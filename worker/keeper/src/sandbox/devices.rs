@@ -6,7 +6,7 @@ const BASIC: [&str; 6] = ["null", "zero", "full", "random", "urandom", "tty"];
 /// The beginnings of the names of accelerators and RDMA devices, which the grid doesn't count.
 const UNCOUNTED: [&str; 3] = ["accel", "neuron", "infiniband"];
 /// The beginnings of the names that all tasks with a GPU share.
-const OF_GPUS: [&str; 5] = ["nvidia", "gdrdrv", "dri", "kfd", "dxg"];
+const SHARED_GPU_PREFIXES: [&str; 5] = ["nvidia", "gdrdrv", "dri", "kfd", "dxg"];
 
 /// The names that a sandbox with these GPUs gets. A GPU is a position among the nodes `nvidiaN`, whose numbers have gaps in a
 /// container. Positions wrap around, so that a worker which offers more GPUs than it has shares them evenly.
@@ -17,7 +17,7 @@ pub(super) fn shown<'a>(names: &'a [String], gpus: &[u32]) -> Vec<&'a str> {
         let begins = |starts: &[&str]| starts.iter().any(|start| name.starts_with(start));
         match card(name) {
             Some(number) => gpus.iter().any(|gpu| cards[*gpu as usize % cards.len()] == number),
-            None => BASIC.contains(name) || begins(&UNCOUNTED) || (!gpus.is_empty() && begins(&OF_GPUS)),
+            None => BASIC.contains(name) || begins(&UNCOUNTED) || (!gpus.is_empty() && begins(&SHARED_GPU_PREFIXES)),
         }
     };
     names.iter().map(String::as_str).filter(is_shown).collect()

@@ -27,16 +27,16 @@ use crate::{
     protocol::{SavedLent, Spawn},
     sandbox::Sandbox,
     spawn::{Step, explain},
-    task_tag::Mark,
-    upgrade::{Inherited, Passed},
+    task_tag::TaskTag,
+    upgrade::{Inherited, InheritedDescriptors},
 };
 
 /// The timeout for writing a task to a spare; a healthy spare reads at once.
-const PATIENCE_FOR_READER: Duration = Duration::from_secs(5);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A process that a server has forked, as verified through the kernel.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Born {
+pub(crate) struct ForkedProcess {
     /// The writer's id, from the socket's credentials.
     pub pid: i32,
     /// Whether the process is a child of the thread that started its server.
@@ -48,7 +48,7 @@ pub(crate) struct Born {
 pub(crate) struct Spare {
     pub pid: i32,
     /// The mark that the spare's descendants inherit.
-    mark: Option<Mark>,
+    mark: Option<TaskTag>,
     server: Bytes,
     /// The sandbox of its server, and the cgroup of its last task.
     pub quarters: Confinement,
@@ -63,14 +63,14 @@ pub(crate) struct Spare {
 
 /// A spare that became a task's process.
 #[derive(Debug)]
-pub(crate) struct Lent {
+pub(crate) struct AssignedSpare {
     spare: Spare,
     /// The task's working directory.
     directory: String,
 }
 
 /// A forked task's message: three numbers of four bytes, the kind and two arguments.
-pub(crate) enum Word {
+pub(crate) enum TaskMessage {
     /// 0, cpu time in milliseconds, memory in KiB: its task has succeeded and left nothing behind.
     Over(Reaped),
     /// The process can't run the task, or exited before reading it. `1, errno, 0`: it can't open its output. `2, errno,
@@ -83,7 +83,7 @@ pub(crate) enum Word {
 /// Asks a server for a spare; returns the stream on which the spare will report.
 pub(super) fn ask(control: &UnixStream) -> io::Result<UnixStream> {
     let (ours, theirs) = UnixStream::pair()?;
-    ours.set_write_timeout(Some(PATIENCE_FOR_READER))?;
+    ours.set_write_timeout(Some(WRITE_TIMEOUT))?;
     // From now on whatever is written there arrives with its writer's id.
     set_socket_passcred(&ours, true)?;
     let descriptors = [theirs.as_fd()];
@@ -94,7 +94,7 @@ pub(super) fn ask(control: &UnixStream) -> io::Result<UnixStream> {
     Ok(ours)
 }
 
-impl Born {
+impl ForkedProcess {
     /// Reads the id that a new process reports; `None` if the kernel's credentials disagree. Must run on the thread
     /// that starts servers; the read never blocks. `cell` is the server's sandbox.
     pub fn hear(stream: impl AsFd, cell: Option<&Sandbox>) -> Option<Self> {
@@ -121,7 +121,7 @@ impl Born {
 impl Spare {
     pub fn new(
         pid: i32,
-        mark: Option<Mark>,
+        mark: Option<TaskTag>,
         server: Bytes,
         cell: Option<Arc<Sandbox>>,
         stream: UnixStream,
@@ -145,7 +145,7 @@ impl Spare {
     }
 
     /// Sends the spare its task and the paths of its output; gives the spare back if the write fails.
-    pub fn become_task(mut self, spawn: &Spawn, [stdout, stderr]: [String; 2]) -> Result<Lent, Self> {
+    pub fn become_task(mut self, spawn: &Spawn, [stdout, stderr]: [String; 2]) -> Result<AssignedSpare, Self> {
         let paths = [&spawn.directory, &stdout, &stderr];
         let strings = paths.into_iter().map(|path| path.as_bytes()).chain(spawn.env.iter().map(|entry| &entry[..]));
         let mut request = (3 + spawn.env.len() as u32).to_le_bytes().to_vec();
@@ -156,23 +156,23 @@ impl Spare {
         match self.stream.write_all(&request) {
             Ok(()) => {
                 let spare = Self { group: spawn.group.clone(), ..self };
-                Ok(Lent { spare, directory: spawn.directory.clone() })
+                Ok(AssignedSpare { spare, directory: spawn.directory.clone() })
             }
             Err(_) => Err(self),
         }
     }
 }
 
-impl Lent {
+impl AssignedSpare {
     /// The process's state, for an upgrade.
-    pub fn save(&self, passed: &mut Passed) -> SavedLent {
+    pub fn save(&self, passed: &mut InheritedDescriptors) -> SavedLent {
         SavedLent { stream_fd: passed.add(self.stream()), spent_ms: self.spent_ms() }
     }
 
     /// The same process after an upgrade. It has no server any more, and ends with its task.
-    pub fn restore(pid: i32, directory: &str, saved: SavedLent, files: &Inherited) -> io::Result<Lent> {
+    pub fn restore(pid: i32, directory: &str, saved: SavedLent, files: &Inherited) -> io::Result<AssignedSpare> {
         let spare = Spare::new(pid, None, Bytes::new(), None, files.take(saved.stream_fd)?.into(), 0);
-        Ok(Lent { spare: Spare { spent_ms: saved.spent_ms, ..spare }, directory: directory.to_owned() })
+        Ok(AssignedSpare { spare: Spare { spent_ms: saved.spent_ms, ..spare }, directory: directory.to_owned() })
     }
 
     pub fn pid(&self) -> i32 {
@@ -180,7 +180,7 @@ impl Lent {
     }
 
     /// The mark of the process, and so of its task.
-    pub fn mark(&self) -> Option<Mark> {
+    pub fn mark(&self) -> Option<TaskTag> {
         self.spare.mark
     }
 
@@ -198,14 +198,14 @@ impl Lent {
     }
 
     /// Reads the process's message without blocking.
-    pub fn hear(&self) -> Word {
+    pub fn hear(&self) -> TaskMessage {
         let mut said = [0; 12];
         // The message is one small write, so it arrives whole.
         let length = match recv(&self.spare.stream, &mut said[..], RecvFlags::DONTWAIT) {
             Ok((length, _)) => length,
             // The process closed its stream with the request unread.
             Err(Errno::CONNRESET) => {
-                return Word::Unable(End::NotStarted, "its process ended before it had read its command".into());
+                return TaskMessage::Unable(End::NotStarted, "its process ended before it had read its command".into());
             }
             Err(_) => 0,
         };
@@ -213,15 +213,15 @@ impl Lent {
             |at: usize| said.get(at..).and_then(<[u8]>::first_chunk).map_or(0, |bytes| u32::from_le_bytes(*bytes));
         let unable = |step, errno: u32| {
             let (end, detail) = explain("", &self.directory, step, errno.cast_signed());
-            Word::Unable(end, detail)
+            TaskMessage::Unable(end, detail)
         };
         match (length, [number(0), number(4), number(8)]) {
             (12, [0, cpu_ms, kib]) => {
-                Word::Over(Reaped { exit_code: 0, signal: 0, cpu_ms: cpu_ms.into(), max_memory_kib: kib.into() })
+                TaskMessage::Over(Reaped { exit_code: 0, signal: 0, cpu_ms: cpu_ms.into(), max_memory_kib: kib.into() })
             }
             (12, [1, errno, _]) => unable(Step::Stdout, errno),
             (12, [2, errno, _]) => unable(Step::Directory, errno),
-            _ => Word::Nothing,
+            _ => TaskMessage::Nothing,
         }
     }
 

@@ -16,7 +16,7 @@ use rustix::{
     fd::OwnedFd,
 };
 
-use super::{Born, Effect, VARIABLE};
+use super::{Effect, ForkedProcess, VARIABLE};
 use crate::{
     clock::boottime_ms,
     confinement::Confinement,
@@ -58,7 +58,7 @@ pub(crate) fn run(shared: &Shared, mut stack: Stack) -> ! {
         let ready = wait(shared, &coming, due);
         for (id, stream) in ready.into_iter().filter_map(|number| coming.get(number)) {
             let cell = shared.lock().servers.cell(id);
-            let born = Born::hear(stream, cell.as_deref());
+            let born = ForkedProcess::hear(stream, cell.as_deref());
             shared.lock().came(id, born, shared.next_mark(), boottime_ms());
         }
         shared.forked.notify_all();

@@ -7,20 +7,20 @@ use std::{
 
 use rustix::event::epoll;
 
-use super::{Lost, Pipe, Spool, Streams, Written};
+use super::{LostOutput, Pipe, Spool, Streams, Written};
 use crate::{
     protocol::SavedPipe,
-    upgrade::{Inherited, Passed},
+    upgrade::{Inherited, InheritedDescriptors},
 };
 
 /// While this lives, no byte is between a pipe and its file.
-pub(crate) struct Held<'a> {
+pub(crate) struct PauseGuard<'a> {
     _spool: MutexGuard<'a, Spool>,
 }
 
 impl Written {
     /// Standard output and standard error, which are not read until `held` is dropped.
-    pub fn save<'a>(&'a self, held: &mut Vec<Held<'a>>, passed: &mut Passed) -> [SavedPipe; 2] {
+    pub fn save<'a>(&'a self, held: &mut Vec<PauseGuard<'a>>, passed: &mut InheritedDescriptors) -> [SavedPipe; 2] {
         self.pipes.each_ref().map(|(_, pipe)| {
             let spool = pipe.spool();
             let saved = SavedPipe {
@@ -31,7 +31,7 @@ impl Written {
                 lost_bytes: spool.lost.map_or(0, |lost| lost.bytes),
                 lost_errno: spool.lost.map(|lost| lost.errno),
             };
-            held.push(Held { _spool: spool });
+            held.push(PauseGuard { _spool: spool });
             saved
         })
     }
@@ -44,7 +44,7 @@ impl Streams {
             let (reader, writer) = (files.take(saved.reader_fd)?, files.take(saved.writer_fd)?);
             let number = self.newest.fetch_add(1, Ordering::Relaxed);
             epoll::add(&self.epoll, &reader, epoll::EventData::new_u64(number), epoll::EventFlags::IN)?;
-            let lost = saved.lost_errno.map(|errno| Lost { bytes: saved.lost_bytes, errno });
+            let lost = saved.lost_errno.map(|errno| LostOutput { bytes: saved.lost_bytes, errno });
             let times = super::times::Times::resume(saved.path.as_ref());
             let spool = Mutex::new(Spool { path: saved.path.into(), file: None, lost, times });
             let pipe = Arc::new(Pipe { name: saved.name.map(Into::into), reader, writer, spool });

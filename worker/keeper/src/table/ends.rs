@@ -14,14 +14,14 @@ use crate::{
     confinement::Confinement,
     process::{self, Reaped},
     sandbox::{Sandbox, Sandboxes},
-    servers::Word,
-    streams::{Lost, Streams},
-    task_tag::Mark,
+    servers::TaskMessage,
+    streams::{LostOutput, Streams},
+    task_tag::TaskTag,
     usage::Usage,
 };
 
 /// A task whose main process is done, but whose descendants may still live.
-pub(crate) struct Leaving {
+pub(crate) struct EndingTask {
     pub key: Key,
     /// The usage of the main process and of the orphans that were reaped since.
     pub used: Reaped,
@@ -32,19 +32,19 @@ pub(crate) struct Leaving {
 }
 
 /// A task whose processes are all gone.
-pub(crate) struct Left {
+pub(crate) struct EndedTask {
     pub key: Key,
     used: Reaped,
     failure: Option<(End, String)>,
     account: Account,
     verdict: Option<String>,
-    lost: Option<Lost>,
+    lost: Option<LostOutput>,
     input_read: Option<u64>,
 }
 
-impl Leaving {
+impl EndingTask {
     /// The mark of the task's processes.
-    pub fn mark(&self) -> Option<Mark> {
+    pub fn mark(&self) -> Option<TaskTag> {
         self.made.mark
     }
 
@@ -59,8 +59,8 @@ impl Leaving {
     }
 
     /// Closes the task's pipes, and releases its cgroup and sandbox. Not under the table's lock: it writes to the disk.
-    pub fn settle(self, streams: &Streams, cells: &Sandboxes) -> Left {
-        let Leaving { key, mut used, failure, made, has_returned } = self;
+    pub fn settle(self, streams: &Streams, cells: &Sandboxes) -> EndedTask {
+        let EndingTask { key, mut used, failure, made, has_returned } = self;
         used.include(made.usage_of_others());
         let Confinement { cell, slot } = made.quarters;
         if !has_returned && let Some(slot) = &slot {
@@ -73,13 +73,13 @@ impl Leaving {
         }
         let lost = streams.close(made.written);
         let input_read = made.input.and_then(|input| input.bytes_read());
-        Left { key, used, failure, account, verdict: made.verdict, lost, input_read }
+        EndedTask { key, used, failure, account, verdict: made.verdict, lost, input_read }
     }
 }
 
 impl ProcessTable {
     /// A child has ended, and has not been reaped: reaps it. None when it was no task's main process.
-    pub fn reap(&mut self, pid: i32, now_ms: u64) -> Option<Leaving> {
+    pub fn reap(&mut self, pid: i32, now_ms: u64) -> Option<EndingTask> {
         let Some(Main { key, failure, .. }) = self.pids.get_mut(&pid) else {
             if !self.may_leave_daemons(pid) {
                 process::signal_group(pid, libc::SIGKILL);
@@ -93,7 +93,7 @@ impl ProcessTable {
         self.reading.remove(&pid);
         let signal = self.core.signal(key);
         // A spare may exit before its failure message has been read.
-        if let Word::Unable(end, detail) = self.servers.hear(pid)
+        if let TaskMessage::Unable(end, detail) = self.servers.hear(pid)
             && signal.is_none()
         {
             *failure = Some((end, detail));
@@ -110,7 +110,7 @@ impl ProcessTable {
 
     /// Reads a forked task's message. If the task has succeeded and left nothing behind, it ends here and its process
     /// becomes a spare again.
-    pub fn hear(&mut self, pid: i32, now_ms: u64) -> Option<Leaving> {
+    pub fn hear(&mut self, pid: i32, now_ms: u64) -> Option<EndingTask> {
         let word = self.servers.hear(pid);
         // A process that was signalled may still die of that, so it takes no other task.
         if let Some(Main { key, failure, made }) = self.pids.get_mut(&pid)
@@ -118,11 +118,11 @@ impl ProcessTable {
         {
             match word {
                 // The process knows nothing of what a guest has left.
-                Word::Over(used) if made.visits.is_none() && self.servers.take_back(pid, used, now_ms) => {
-                    return self.leave(pid, used).map(|task| Leaving { has_returned: true, ..task });
+                TaskMessage::Over(used) if made.visits.is_none() && self.servers.take_back(pid, used, now_ms) => {
+                    return self.leave(pid, used).map(|task| EndingTask { has_returned: true, ..task });
                 }
-                Word::Unable(end, detail) => *failure = Some((end, detail)),
-                Word::Over(_) | Word::Nothing => {}
+                TaskMessage::Unable(end, detail) => *failure = Some((end, detail)),
+                TaskMessage::Over(_) | TaskMessage::Nothing => {}
             }
         }
         // The process exits when its stream is closed, and that ends the task.
@@ -136,30 +136,30 @@ impl ProcessTable {
     }
 
     /// Whether the main process of the task with this mark lives.
-    pub fn is_marked(&self, mark: &Mark) -> bool {
+    pub fn is_marked(&self, mark: &TaskTag) -> bool {
         self.marks.contains(mark)
     }
 
     /// Adds the usage of an orphan to the running task that has this mark.
-    pub fn count_orphan(&mut self, mark: Mark, usage: Usage) {
+    pub fn count_orphan(&mut self, mark: TaskTag, usage: Usage) {
         if let Some(Main { made, .. }) = self.pids.values_mut().find(|main| main.made.mark == Some(mark)) {
             made.reaped = made.reaped + usage;
         }
     }
 
-    fn leave(&mut self, pid: i32, used: Reaped) -> Option<Leaving> {
+    fn leave(&mut self, pid: i32, used: Reaped) -> Option<EndingTask> {
         let Main { key, failure, made } = self.pids.remove(&pid)?;
         made.mark.map(|mark| self.marks.remove(&mark));
         self.core.leave(&key);
         if made.visits.is_some() {
             self.dismiss_guests(key);
         }
-        Some(Leaving { key, used, failure, made, has_returned: false })
+        Some(EndingTask { key, used, failure, made, has_returned: false })
     }
 
     /// Reports the end of a task whose processes are all gone.
-    pub fn ended(&mut self, left: Left, now: Now) {
-        let Left { key, used, failure, account, verdict, lost, input_read } = left;
+    pub fn ended(&mut self, left: EndedTask, now: Now) {
+        let EndedTask { key, used, failure, account, verdict, lost, input_read } = left;
         if let Some((end, detail)) = failure {
             return self.decide(|core| core.not_made(key, end, detail, now));
         }
@@ -186,7 +186,7 @@ impl ProcessTable {
     }
 }
 
-fn explain(Lost { bytes, errno }: Lost) -> String {
+fn explain(LostOutput { bytes, errno }: LostOutput) -> String {
     let reason = io::Error::from_raw_os_error(errno);
     format!("the last {bytes} bytes that it wrote could not be stored: {reason}")
 }

@@ -16,7 +16,7 @@ use crate::{
     process_tree,
     protocol::Spawn,
     spawn::Spawned,
-    task_tag::Mark,
+    task_tag::TaskTag,
     usage::Usage,
     words,
 };
@@ -26,7 +26,7 @@ pub(crate) struct Visit {
     key: Key,
     pub spawn: Spawn,
     pub quarters: Confinement,
-    pub mark: Option<Mark>,
+    pub mark: Option<TaskTag>,
     usage: Arc<Mutex<Usage>>,
 }
 

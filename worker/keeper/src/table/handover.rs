@@ -4,7 +4,7 @@ use std::{collections::HashMap, io, sync::Arc};
 
 use worker_core::{
     KeptSession,
-    keeper::{Course, Order, Signal},
+    keeper::{Order, OrderProgress, Signal},
 };
 
 use super::{Main, ProcessTable, RunningProcess, order_of};
@@ -15,11 +15,11 @@ use crate::{
     input::Input,
     protocol::{Handover, SavedProcess, SavedTask, SetSession, Spawn},
     sandbox::Sandbox,
-    servers::Lent,
+    servers::AssignedSpare,
     shared::Shared,
-    streams::Held,
-    task_tag::Mark,
-    upgrade::{Inherited, Passed},
+    streams::PauseGuard,
+    task_tag::TaskTag,
+    upgrade::{Inherited, InheritedDescriptors},
     usage::Usage,
     words,
 };
@@ -27,7 +27,7 @@ use crate::{
 impl ProcessTable {
     /// The session, the processes and their sandboxes; none while another thread has part of that state. No pipe is read
     /// while the second result lives.
-    pub fn save(&self, passed: &mut Passed) -> Option<(Handover, Vec<Held<'_>>)> {
+    pub fn save(&self, passed: &mut InheritedDescriptors) -> Option<(Handover, Vec<PauseGuard<'_>>)> {
         if !self.making.is_empty() || !self.guests.is_empty() || self.core.is_ending() {
             return None;
         }
@@ -36,7 +36,7 @@ impl ProcessTable {
             Handover { session: Some(SetSession { session, connection, deadline_ms }), ..Handover::default() };
         let mut held = Vec::new();
         for process in self.core.processes() {
-            let Course { number, exit, start_time_ms, start_boot_ms, told, timer } = process.course()?;
+            let OrderProgress { number, exit, start_time_ms, start_boot_ms, told, timer } = process.course()?;
             let Order { key, session, after, time_limit_ms, grace_ms, weight: _, ref what } = process.order;
             let (running, spawn) = match number.map(|pid| pid as i32) {
                 Some(pid) => {
@@ -63,8 +63,8 @@ impl ProcessTable {
         &'a self,
         pid: i32,
         handover: &mut Handover,
-        held: &mut Vec<Held<'a>>,
-        passed: &mut Passed,
+        held: &mut Vec<PauseGuard<'a>>,
+        passed: &mut InheritedDescriptors,
     ) -> Option<SavedTask> {
         // A process that has failed to start is reaped in a moment.
         let main = self.pids.get(&pid).filter(|main| main.failure.is_none())?;
@@ -105,7 +105,7 @@ impl ProcessTable {
         let SetSession { session, connection, deadline_ms } = handover.session.unwrap_or_default();
         self.core.set_session(KeptSession { session, connection, deadline_ms }, now());
         if let (Some(marks), Some(last)) = (&shared.marks, handover.last_mark) {
-            marks.continue_below(Mark(last));
+            marks.continue_below(TaskTag(last));
         }
         if let Some(cgroups) = &shared.cgroups {
             let used = handover.processes.iter().filter_map(|process| process.running.as_ref()?.cgroup.as_ref());
@@ -116,7 +116,7 @@ impl ProcessTable {
         let cells = cells.collect::<io::Result<HashMap<_, _>>>()?;
         for saved in handover.processes {
             let signal = if saved.killed { Signal::Kill } else { Signal::Ask };
-            let course = Course {
+            let course = OrderProgress {
                 number: saved.running.as_ref().map(|task| task.pid as u32),
                 told: words::end_from_protocol(saved.reason()).map(|reason| (reason, signal)),
                 exit: saved.exited.map(Into::into),
@@ -143,13 +143,13 @@ impl ProcessTable {
         cell: Option<Arc<Sandbox>>,
         files: &Inherited,
     ) -> io::Result<()> {
-        let (pid, mark, spawn) = (task.pid, task.mark.map(Mark), order.what.clone());
+        let (pid, mark, spawn) = (task.pid, task.mark.map(TaskTag), order.what.clone());
         let slot = task
             .cgroup
             .zip(shared.cgroups.as_ref())
             .map(|(saved, cgroups)| cgroups.restore(&saved, Limits::of(&spawn)));
         if let Some(saved) = task.lent {
-            let lent = Lent::restore(pid, &spawn.directory, saved, files)?;
+            let lent = AssignedSpare::restore(pid, &spawn.directory, saved, files)?;
             shared.listen_to(&lent)?;
             self.servers.lend(lent);
         }

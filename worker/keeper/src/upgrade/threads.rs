@@ -22,10 +22,10 @@ use crate::{guardian, process, sandbox::checked};
 /// A user id reserved by distributions, and within the 65,536 users that a container has.
 const STRANGER: libc::uid_t = 65_533;
 /// The timeout for each step of the trial.
-const PATIENCE: Duration = Duration::from_secs(1);
+const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// While this lives, all threads but the calling one are another user's.
-pub(super) struct Powerless {
+pub(super) struct UnprivilegedThreads {
     guardian: u32,
     _dumpable: Dumpable,
 }
@@ -33,9 +33,9 @@ pub(super) struct Powerless {
 /// Restores the flag that a change of user clears for the whole process, and that its entries in `/proc` depend on.
 struct Dumpable(libc::c_int);
 
-impl Powerless {
-    pub fn begin() -> io::Result<Powerless> {
-        let powerless = Powerless { guardian: parent_id(), _dumpable: Dumpable::note() };
+impl UnprivilegedThreads {
+    pub fn begin() -> io::Result<UnprivilegedThreads> {
+        let powerless = UnprivilegedThreads { guardian: parent_id(), _dumpable: Dumpable::note() };
         // SAFETY: plain numbers. The C library changes every thread; the saved user allows the way back.
         checked(unsafe { libc::setresuid(STRANGER, STRANGER, 0) })?;
         set_user_of_thread(0)?;
@@ -43,7 +43,7 @@ impl Powerless {
     }
 }
 
-impl Drop for Powerless {
+impl Drop for UnprivilegedThreads {
     fn drop(&mut self) {
         // SAFETY: plain numbers.
         assert_eq!(unsafe { libc::setresuid(0, 0, 0) }, 0, "the saved user of every thread is root");
@@ -83,7 +83,7 @@ fn trial() -> io::Result<()> {
     });
     let (child, entry) = parent?.join().expect("a panic ends the process")?;
     // A thread can be joined before the kernel has dealt with its children.
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + STEP_TIMEOUT;
     while entry.exists() {
         if Instant::now() > until {
             return Err(io::ErrorKind::TimedOut.into());
@@ -96,7 +96,7 @@ fn trial() -> io::Result<()> {
 /// Makes a process that is to die with this thread, and that echoes bytes until the stream is closed.
 fn bound_child() -> io::Result<UnixStream> {
     let (ours, theirs) = UnixStream::pair()?;
-    ours.set_read_timeout(Some(PATIENCE))?;
+    ours.set_read_timeout(Some(STEP_TIMEOUT))?;
     // SAFETY: the new process makes only system calls, on a buffer of the length given, and never returns.
     unsafe {
         if checked(libc::fork())? == 0 {

@@ -1,4 +1,4 @@
-//! A task is all that descends from its main process, whatever group or session that is in.
+//! A task includes all descendants of its main process, in any process group or session.
 
 use std::{fs, time::Duration};
 

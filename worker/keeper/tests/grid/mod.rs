@@ -13,7 +13,7 @@ use worker_keeper::{
     protocol::{Exited, Key, SetSession, Spawn, Welcome, from_agent::Message, from_keeper},
 };
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A keeper process, which is ended with its tasks when this is dropped.
 pub struct Keeper {
@@ -91,7 +91,7 @@ impl Keeper {
     }
 
     pub fn receive(&mut self) -> from_keeper::Message {
-        self.client().receive(PATIENCE).unwrap().expect("a message in time")
+        self.client().receive(TIMEOUT).unwrap().expect("a message in time")
     }
 
     /// Waits until all messages sent so far are handled, by running a process behind them.
@@ -217,7 +217,7 @@ pub fn exists(pid: u32) -> bool {
 pub fn until(what: &str, condition: impl Fn() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < PATIENCE, "not in time: {what}");
+        assert!(start.elapsed() < TIMEOUT, "not in time: {what}");
         thread::sleep(Duration::from_millis(5));
     }
 }

@@ -21,8 +21,8 @@ use super::{
 /// Each test has a user that nobody else on this machine has, counted from this one.
 const USER: u32 = 2_000_999_200;
 
-/// Prints all that makes a room, with `end` as its last line.
-pub const ROOM: &str = "id -u; pwd; echo $A; ulimit -n; cat /proc/self/cgroup; grep -E '^(Cap|Seccomp|NoNew)' /proc/self/status; \
+/// Prints a process's user and environment, with `end` as its last line.
+pub const PRINT_ENVIRONMENT: &str = "id -u; pwd; echo $A; ulimit -n; cat /proc/self/cgroup; grep -E '^(Cap|Seccomp|NoNew)' /proc/self/status; \
                         for kind in mnt pid ipc uts net; do readlink /proc/self/ns/$kind; done; echo end";
 
 fn order(job: u64, script: &str) -> Exec {
@@ -51,11 +51,11 @@ pub fn beside(keeper: &Keeper, job: u64, script: &'static str) -> String {
 fn a_guest_has_the_room_of_its_task_and_ends_with_it() {
     let Some(mut keeper) = start() else { return };
     for (job, room) in [(1, room(&keeper, USER)), (2, Some(Room { user: USER, sandbox: None, alias: None }))] {
-        let task = shell(&keeper, job, USER, &format!("{ROOM}; exec sleep 100"));
+        let task = shell(&keeper, job, USER, &format!("{PRINT_ENVIRONMENT}; exec sleep 100"));
         keeper.send([Message::Spawn(Spawn { room, memory_mib: 64, ..task })]);
         keeper.started(key(job));
         until("the task has told its room", || stdout(&keeper, job).ends_with("end\n"));
-        assert_eq!(beside(&keeper, job, ROOM), stdout(&keeper, job));
+        assert_eq!(beside(&keeper, job, PRINT_ENVIRONMENT), stdout(&keeper, job));
 
         let terminal = Some(Window { rows: 11, columns: 77 });
         let sized =

@@ -11,7 +11,7 @@ use worker_keeper::protocol::{End, Feed, Spawn, Stop, Upgrade, Welcome, from_age
 
 use super::{
     grid::{Keeper, exists, key, signal, spawn, stdout, until},
-    guests::{ROOM, beside},
+    guests::{PRINT_ENVIRONMENT, beside},
     rooms::{serve, start},
     sandboxes::{processes, room, run, shell, sleepers},
 };
@@ -94,7 +94,7 @@ fn the_count_of_input_read_is_kept_after_the_input_has_ended() {
 #[test]
 fn sandboxes_limits_and_graces_are_kept() {
     let Some(mut keeper) = start() else { return };
-    let greedy = format!("{ROOM}; {GATE}; dd if=/dev/zero bs=100M count=1 | sleep 100");
+    let greedy = format!("{PRINT_ENVIRONMENT}; {GATE}; dd if=/dev/zero bs=100M count=1 | sleep 100");
     keeper.send([Message::Spawn(Spawn { memory_mib: 32, ..shell(&keeper, 1, USER, &greedy) })]);
     let deaf = shell(&keeper, 2, USER + 1, "trap '' TERM; (setsid sleep 100 &); exec sleep 100");
     keeper.send([Message::Spawn(Spawn { grace_ms: 2_000, ..deaf })]);
@@ -104,7 +104,7 @@ fn sandboxes_limits_and_graces_are_kept() {
     keeper.started(key(3));
     upgrade(&mut keeper);
 
-    assert_eq!(beside(&keeper, 1, ROOM), stdout(&keeper, 1));
+    assert_eq!(beside(&keeper, 1, PRINT_ENVIRONMENT), stdout(&keeper, 1));
     open_gate(&keeper);
     let ends = [1, 2, 3].map(|job| keeper.connect_and_find_ended(key(job)));
     assert_eq!(ends.each_ref().map(|end| end.end()), [End::OutOfMemory, End::Stopped, End::TimeLimit]);

@@ -83,7 +83,7 @@ fn a_certificate_made_by_hand_is_an_admins_and_its_tasks_submit_and_look_on() {
     let of_task = "see 123 read 1 stop 1 change 1 submit gc operate no admin no";
     assert_eq!(table(&state, &bob(Some(grant_of_task(b"")))), of_task);
     // A task whose submitter has lost all roles has no rights either.
-    let spec = JobSpec { grant: grounds_of(&bob(Some(Grant::default()))), ..JobSpec::default() };
+    let spec = JobSpec { grant: encoded_grant(&bob(Some(Grant::default()))), ..JobSpec::default() };
     let granted = grant_of_task(&spec.encode_to_vec());
     assert_eq!(table(&state, &bob(Some(granted))), "see  read  stop  change  submit  operate no admin no");
 }

@@ -6,7 +6,7 @@ use crate::{limits, refusal::invalid};
 
 /// The refusal for an oversized command, which names its largest field.
 pub(super) fn too_large(command: &Command, bytes: usize) -> Option<Refusal> {
-    if bytes <= limits::COMMAND_BYTES {
+    if bytes <= limits::MAX_COMMAND_BYTES {
         return None;
     }
     let command = command.command.as_ref()?;
@@ -20,7 +20,7 @@ pub(super) fn too_large(command: &Command, bytes: usize) -> Option<Refusal> {
         }
         _ => largest_field(command),
     };
-    let message = format!("the request takes {bytes} bytes in the log, {} at most", limits::COMMAND_BYTES);
+    let message = format!("the request takes {bytes} bytes in the log, {} at most", limits::MAX_COMMAND_BYTES);
     Some(invalid(field, message, hint))
 }
 

@@ -7,7 +7,7 @@ use scheduler::SessionView;
 /// The most bytes of a worker's report on its disks; more is cut off.
 const DISK_BYTES: usize = 256;
 /// A machine that waits for a worker's name counts as gone after this long without asking.
-const RIVAL_MS: u64 = 30_000;
+const NAME_WAITER_TIMEOUT_MS: u64 = 30_000;
 /// Least interval between two notes about one worker.
 const NOTE_MS: u64 = 1_000;
 
@@ -50,7 +50,7 @@ impl Notes {
     /// The command that updates the state's notes, if they differ and an update is due. `archives` is whether the
     /// connected agent supports them: it may be of another release than the one that opened the session.
     pub(super) fn news(&mut self, session: &SessionView, archives: Option<bool>, now_ms: u64) -> Option<NoteWorker> {
-        self.rival.take_if(|(_, asked_ms)| now_ms >= *asked_ms + RIVAL_MS);
+        self.rival.take_if(|(_, asked_ms)| now_ms >= *asked_ms + NAME_WAITER_TIMEOUT_MS);
         let rival = self.rival.as_ref().map_or("", |(host, _)| host);
         let noted = [&session.full_disk, &session.rival].map(|noted| noted.as_deref().unwrap_or_default());
         // A session opened before the rules knew machines gets its machine recorded now.

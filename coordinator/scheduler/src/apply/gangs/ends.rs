@@ -14,7 +14,7 @@ use crate::{
     Event, Feature, GangReservation, State,
     apply::{Step, cancel::cut, ends::Ending},
     explain::describe_end,
-    job::{Fact, Job, JobSettings, Kill, NodeEnd, Phase, Record},
+    job::{EndedAttempt, Job, JobSettings, Kill, NodeEnd, Phase, Record},
     limits,
     outcome::End,
 };
@@ -256,7 +256,7 @@ fn precedence(end: &NodeEnd, terms: &JobSettings) -> u8 {
 }
 
 /// The fact of a node that didn't decide its attempt. Its own end moves to the detail, so that it isn't the job's result.
-fn fact_of_follower(fact: Fact, decisive: u32) -> Fact {
+fn fact_of_follower(fact: EndedAttempt, decisive: u32) -> EndedAttempt {
     if is_interruption(fact.cause) {
         return fact;
     }
@@ -265,5 +265,5 @@ fn fact_of_follower(fact: Fact, decisive: u32) -> Fact {
         let own = describe_end(fact.cause, Some(fact.exit_code), fact.signal, &fact.detail);
         detail += &format!("; this node ended by {own}");
     }
-    Fact { cause: Cause::Gang, detail: cut(&detail, limits::DETAIL_BYTES).into(), ..fact }
+    EndedAttempt { cause: Cause::Gang, detail: cut(&detail, limits::DETAIL_BYTES).into(), ..fact }
 }

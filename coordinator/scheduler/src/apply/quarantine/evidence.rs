@@ -13,7 +13,7 @@ use crate::{
     Event, State,
     apply::Step,
     indexes::QueuePosition,
-    job::Fact,
+    job::EndedAttempt,
     limits,
     session::{Evidence, Health, Session, Suspicion},
 };
@@ -32,7 +32,7 @@ impl Evidence {
 
 impl Step<'_> {
     /// Adds a failure to the evidence against a worker, and quarantines the worker if that is enough.
-    pub(super) fn weigh_failure(&mut self, id: u64, key: &AttemptKey, fact: &Fact) {
+    pub(super) fn weigh_failure(&mut self, id: u64, key: &AttemptKey, fact: &EndedAttempt) {
         let Some(owner) = self.state.jobs.get(key.job_id).map(|job| job.terms.owner.clone()) else { return };
         let is_comparable = !wants_another_worker(fact);
         let by_row = is_comparable.then(|| self.state.fails_what_others_do(id, key)).flatten();

@@ -10,7 +10,7 @@ use proto::v1::AttemptKey;
 use crate::{
     State,
     plan::worker::Worker,
-    preemption::{Grounds, Staying, Victim},
+    preemption::{EvictionRight, RemainingLoad, Victim},
     shape::Shape,
 };
 
@@ -21,7 +21,7 @@ pub(super) struct Search<'s> {
     candidates: Vec<Candidate<'s>>,
     /// For each worker, its candidates in that order.
     by_worker: Vec<Vec<usize>>,
-    books: Books<'s>,
+    books: SearchState<'s>,
     now_ms: u64,
     /// The number of leases that were looked at.
     pub leases: u64,
@@ -30,14 +30,14 @@ pub(super) struct Search<'s> {
 #[derive(Debug)]
 struct Candidate<'s> {
     victim: Victim<'s>,
-    harm: Harm,
+    harm: EvictionCost,
     /// The positions of the workers on which it frees room.
     workers: Vec<usize>,
 }
 
-/// The harm of an eviction, least first.
+/// The cost of an eviction. The cheapest sorts first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Harm {
+struct EvictionCost {
     /// The log time from which the eviction is allowed, at the earliest now.
     ready_ms: u64,
     started: bool,
@@ -47,21 +47,21 @@ struct Harm {
 
 /// The state that a choice of victims changes. A trial works on a copy.
 #[derive(Debug, Clone)]
-struct Books<'s> {
-    rooms: Vec<Room>,
+struct SearchState<'s> {
+    rooms: Vec<WorkerCapacity>,
     taken: BTreeSet<usize>,
-    staying: Staying<'s>,
+    staying: RemainingLoad<'s>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-struct Room {
+struct WorkerCapacity {
     free: Shape,
     /// The room that victims will free.
     leaving: Shape,
     claimed: Shape,
 }
 
-impl Room {
+impl WorkerCapacity {
     fn total(&self) -> Shape {
         let mut total = self.free;
         total.add(&self.leaving);
@@ -69,11 +69,11 @@ impl Room {
     }
 }
 
-/// The room that a claimant wants, and the victims that it may take.
+/// The capacity that a claimant needs, and the tasks that it may evict.
 #[derive(Debug)]
-pub(super) struct Want<'w> {
+pub(super) struct CapacityRequest<'w> {
     pub shape: Shape,
-    pub grounds: Grounds<'w>,
+    pub grounds: EvictionRight<'w>,
     pub ancestors: &'w BTreeSet<(u64, u32)>,
 }
 
@@ -81,16 +81,16 @@ pub(super) struct Want<'w> {
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Offer {
     /// The harm to the worst affected victim.
-    harm: Option<Harm>,
+    harm: Option<EvictionCost>,
     attempts: usize,
     /// The victims, the last to be taken first.
     victims: Vec<usize>,
     worker: usize,
 }
 
-/// Room for some tasks of one job.
+/// Capacity for some tasks of one job.
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct FoundCapacity {
     /// The position of the worker of each task.
     pub workers: Vec<usize>,
     pub victims: Vec<AttemptKey>,
@@ -103,7 +103,7 @@ pub(super) struct Found {
 impl<'s> Search<'s> {
     pub fn new(state: &'s State, workers: &[Worker]) -> Self {
         let positions: BTreeMap<u64, usize> = workers.iter().map(|worker| worker.session).zip(0..).collect();
-        let (mut rooms, mut candidates, mut leases) = (vec![Room::default(); workers.len()], Vec::new(), 0);
+        let (mut rooms, mut candidates, mut leases) = (vec![WorkerCapacity::default(); workers.len()], Vec::new(), 0);
         let mut multi_node = BTreeSet::new();
         for (worker, room) in workers.iter().zip(&mut rooms) {
             let Some(session) = state.sessions.get(&worker.session) else { continue };
@@ -117,7 +117,7 @@ impl<'s> Search<'s> {
                 if victim.job.terms.nodes() > 1 {
                     multi_node.insert(id);
                 }
-                let harm = Harm {
+                let harm = EvictionCost {
                     ready_ms: victim.safe_until_ms.max(state.time_ms),
                     started: victim.lease.start_ms.is_some() && victim.lease.kill.is_none(),
                     tier: victim.queue.policy.tier,
@@ -134,7 +134,7 @@ impl<'s> Search<'s> {
         for (position, candidate) in candidates.iter().enumerate() {
             candidate.workers.iter().for_each(|worker| by_worker[*worker].push(position));
         }
-        let books = Books { rooms, taken: BTreeSet::new(), staying: Staying::of(state) };
+        let books = SearchState { rooms, taken: BTreeSet::new(), staying: RemainingLoad::of(state) };
         Self { candidates, by_worker, books, now_ms: state.time_ms, leases }
     }
 
@@ -145,10 +145,10 @@ impl<'s> Search<'s> {
     }
 
     /// Makes room for up to `most` tasks on the `eligible` workers.
-    pub fn for_tasks(&mut self, want: &Want, eligible: &[usize], most: usize) -> Found {
+    pub fn for_tasks(&mut self, want: &CapacityRequest, eligible: &[usize], most: usize) -> FoundCapacity {
         let mut books = self.books.clone();
         let mut offers = self.offers(&mut books, want, eligible);
-        let (mut found, mut victims) = (Found::default(), Vec::new());
+        let (mut found, mut victims) = (FoundCapacity::default(), Vec::new());
         while found.workers.len() < most
             && let Some(offer) = self.best(&mut books, want, &mut offers)
         {
@@ -167,7 +167,7 @@ impl<'s> Search<'s> {
     }
 
     /// Makes room for `nodes` tasks on as many workers of one of the `groups`, or for none.
-    pub fn for_nodes(&mut self, want: &Want, groups: &[Vec<usize>], nodes: usize) -> Found {
+    pub fn for_nodes(&mut self, want: &CapacityRequest, groups: &[Vec<usize>], nodes: usize) -> FoundCapacity {
         let trials = groups.iter().filter(|group| group.len() >= nodes).filter_map(|group| {
             let mut books = self.books.clone();
             let mut offers = self.offers(&mut books, want, group);
@@ -186,26 +186,38 @@ impl<'s> Search<'s> {
             Some((self.harm(&victims), self.attempts(&victims), books, workers, victims))
         });
         match trials.min_by_key(|(harm, attempts, ..)| (*harm, *attempts)) {
-            None => Found::default(),
+            None => FoundCapacity::default(),
             Some((Some(harm), ..)) if harm.ready_ms > self.now_ms => {
-                Found { later_ms: Some(harm.ready_ms), ..Found::default() }
+                FoundCapacity { later_ms: Some(harm.ready_ms), ..FoundCapacity::default() }
             }
-            Some((.., books, workers, victims)) => self.commit(books, &victims, Found { workers, ..Found::default() }),
+            Some((.., books, workers, victims)) => {
+                self.commit(books, &victims, FoundCapacity { workers, ..FoundCapacity::default() })
+            }
         }
     }
 
-    fn commit(&mut self, books: Books<'s>, victims: &[usize], found: Found) -> Found {
+    fn commit(&mut self, books: SearchState<'s>, victims: &[usize], found: FoundCapacity) -> FoundCapacity {
         self.books = books;
         let keys = victims.iter().map(|at| self.candidates[*at].victim.key).collect();
-        Found { victims: keys, attempts: self.attempts(victims), ..found }
+        FoundCapacity { victims: keys, attempts: self.attempts(victims), ..found }
     }
 
-    fn offers(&self, books: &mut Books<'s>, want: &Want, workers: &[usize]) -> BinaryHeap<Reverse<Offer>> {
+    fn offers(
+        &self,
+        books: &mut SearchState<'s>,
+        want: &CapacityRequest,
+        workers: &[usize],
+    ) -> BinaryHeap<Reverse<Offer>> {
         workers.iter().filter_map(|worker| self.offer(books, want, *worker)).map(Reverse).collect()
     }
 
     /// Takes out the best offer. An offer may be stale, since victims elsewhere used up what a guarantee can spare.
-    fn best(&self, books: &mut Books<'s>, want: &Want, offers: &mut BinaryHeap<Reverse<Offer>>) -> Option<Offer> {
+    fn best(
+        &self,
+        books: &mut SearchState<'s>,
+        want: &CapacityRequest,
+        offers: &mut BinaryHeap<Reverse<Offer>>,
+    ) -> Option<Offer> {
         loop {
             let Reverse(known) = offers.pop()?;
             match self.offer(books, want, known.worker) {
@@ -216,7 +228,7 @@ impl<'s> Search<'s> {
     }
 
     /// The cheapest way to make room for one more task on a worker. It leaves the books as they were.
-    fn offer(&self, books: &mut Books<'s>, want: &Want, worker: usize) -> Option<Offer> {
+    fn offer(&self, books: &mut SearchState<'s>, want: &CapacityRequest, worker: usize) -> Option<Offer> {
         books.rooms[worker].claimed.add(&want.shape);
         let mut victims = Vec::new();
         for &at in &self.by_worker[worker] {
@@ -241,7 +253,7 @@ impl<'s> Search<'s> {
     }
 
     /// Enters a current offer in the books; returns the workers whose room has changed.
-    fn accept(&self, books: &mut Books<'s>, want: &Want, offer: &Offer) -> BTreeSet<usize> {
+    fn accept(&self, books: &mut SearchState<'s>, want: &CapacityRequest, offer: &Offer) -> BTreeSet<usize> {
         books.rooms[offer.worker].claimed.add(&want.shape);
         let mut changed = BTreeSet::from([offer.worker]);
         for at in &offer.victims {
@@ -253,7 +265,7 @@ impl<'s> Search<'s> {
 
     /// Spares every victim without which the claims on `workers` still fit, the most valuable first. The others are left
     /// in that order.
-    fn put_back(&self, books: &mut Books<'s>, workers: &[usize], victims: &mut Vec<usize>) {
+    fn put_back(&self, books: &mut SearchState<'s>, workers: &[usize], victims: &mut Vec<usize>) {
         victims.sort_unstable_by_key(|at| Reverse(*at));
         victims.retain(|at| {
             let Candidate { victim, workers: freed, .. } = &self.candidates[*at];
@@ -269,7 +281,7 @@ impl<'s> Search<'s> {
     }
 
     /// Evicts a candidate in the books, unless it is taken already or its queue's guarantee forbids it.
-    fn take(&self, books: &mut Books<'s>, at: usize) -> bool {
+    fn take(&self, books: &mut SearchState<'s>, at: usize) -> bool {
         let Candidate { victim, workers, .. } = &self.candidates[at];
         if books.taken.contains(&at) || !books.staying.remove(victim) {
             return false;
@@ -279,14 +291,14 @@ impl<'s> Search<'s> {
     }
 
     /// Undoes [`Self::take`].
-    fn spare(&self, books: &mut Books<'s>, at: usize) {
+    fn spare(&self, books: &mut SearchState<'s>, at: usize) {
         let Candidate { victim, workers, .. } = &self.candidates[at];
         workers.iter().for_each(|worker| books.rooms[*worker].leaving.subtract(&victim.shape()));
         books.staying.put_back(victim);
         books.taken.remove(&at);
     }
 
-    fn harm(&self, victims: &[usize]) -> Option<Harm> {
+    fn harm(&self, victims: &[usize]) -> Option<EvictionCost> {
         victims.iter().map(|at| self.candidates[*at].harm).max()
     }
 

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Held, Start};
+use super::{PlannedReservation, Start};
 use crate::{
     State,
     indexes::{QueuePosition, turn_of},
     plan::{Planner, Worker, lanes::Head},
     requirements::Requirements,
-    reservations::Standing,
+    reservations::Precedence,
     shape::Shape,
 };
 
@@ -27,7 +27,7 @@ pub(in crate::plan) struct Contender<'a> {
     pub job: u64,
     pub owner: &'a str,
     pub ask: &'a Requirements,
-    pub standing: Standing,
+    pub standing: Precedence,
     pub turn: QueuePosition,
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct Barrier {
     /// The job that has the reservation.
     pub job: u64,
     /// Its standing, if that is greater.
-    pub outranks: Option<Standing>,
+    pub outranks: Option<Precedence>,
     /// The longest time limit with which a task could use the room now.
     pub backfill_ms: u64,
 }
@@ -72,7 +72,7 @@ impl State {
         }
         let planner = Planner::of_responsive(self);
         let job = Contender { turn, ..planner.contender(id, ask) };
-        let barrier = |held: &Held| Barrier {
+        let barrier = |held: &PlannedReservation| Barrier {
             job: held.holder.job,
             outranks: Some(held.holder.standing).filter(|standing| *standing > job.standing),
             backfill_ms: held.choice.start.backfill_ms - self.time_ms,
@@ -116,7 +116,7 @@ impl<'s> Planner<'s> {
 
     /// Whether a job may take the room of a reservation. The first one of the greatest standing passes all others, so
     /// reservations never wait for each other in a circle.
-    pub(in crate::plan) fn passes(&self, job: &Contender, held: &Held) -> bool {
+    pub(in crate::plan) fn passes(&self, job: &Contender, held: &PlannedReservation) -> bool {
         let is_senior = || {
             let first = self.reserving.held.iter().find(|one| [job.job, held.holder.job].contains(&one.holder.job));
             first.is_some_and(|own| own.holder.job == job.job && own.holder.standing >= held.holder.standing)
@@ -131,7 +131,7 @@ impl<'s> Planner<'s> {
     }
 
     /// The reservation that keeps a pool from growing for a job.
-    pub(in crate::plan) fn keeper_of_places(&self, job: &Contender, pool: &str) -> Option<&Held<'s>> {
+    pub(in crate::plan) fn keeper_of_places(&self, job: &Contender, pool: &str) -> Option<&PlannedReservation<'s>> {
         let mut held = self.reserving.held.iter().map(|held| &**held).filter(|held| held.choice.keeps_places_of(pool));
         held.find(|held| job.ask.time_limit_ms > 0 && !held.backfills(job.ask) && !self.passes(job, held))
     }
@@ -140,8 +140,9 @@ impl<'s> Planner<'s> {
     pub(in crate::plan) fn reserved_room(&self, head: &Head<'s>, only_own: bool) -> Option<(usize, usize)> {
         self.reserving.held.first()?;
         let job = self.contender(head.turn.1, &head.bucket.ask);
-        let open =
-            |held: &&std::rc::Rc<Held>| if only_own { held.holder.job == job.job } else { self.passes(&job, held) };
+        let open = |held: &&std::rc::Rc<PlannedReservation>| {
+            if only_own { held.holder.job == job.job } else { self.passes(&job, held) }
+        };
         let workers = self.reserving.held.iter().rev().filter(open).flat_map(|held| {
             let expected = self.expected().filter(|at| held.choice.keeps_places_of(&self.workers[*at].about.pool));
             held.choice.workers.iter().map(|(at, _)| *at).chain(expected)
@@ -169,7 +170,7 @@ impl<'s> Planner<'s> {
     }
 
     /// Notes the jobs that tasks in the way of a reservation have submitted, directly or not.
-    pub(super) fn find_children(&mut self, held: &Held) {
+    pub(super) fn find_children(&mut self, held: &PlannedReservation) {
         let state = self.state;
         let is_reserved = |id: &u64| held.choice.sessions.is_empty() || held.choice.sessions.binary_search(id).is_ok();
         let leases =

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Clock, Contender, Held, Start};
+use super::{Clock, Contender, PlannedReservation, Start};
 use crate::{
     indexes::Bucket,
     plan::{Planner, lanes::Head},
@@ -22,22 +22,22 @@ pub(super) enum Stage {
     Workers,
 }
 
-/// What is in use of the limits that apply to one job.
+/// The usage of the limits that apply to one job.
 #[derive(Debug, Clone, Default)]
-struct Taken<'a> {
+struct LimitUsage<'a> {
     by_owner: Load,
     by_queue: Load,
     licenses: BTreeMap<&'a str, u64>,
 }
 
 impl<'s> Planner<'s> {
-    fn taken_of<'a>(&self, owner: &str, ask: &'a Requirements) -> Taken<'a> {
+    fn taken_of<'a>(&self, owner: &str, ask: &'a Requirements) -> LimitUsage<'a> {
         let queue = &self.state.queues[&*ask.queue];
         let in_use = |name: &'a str| {
             let held = self.total_of(name) - self.state.licenses.free(name);
             (name, held + self.licenses.get(name).copied().unwrap_or_default())
         };
-        Taken {
+        LimitUsage {
             by_owner: self.owners.get(&(&*ask.queue, owner)).copied().unwrap_or_else(|| queue.load_of(owner)),
             by_queue: self.loads[&*ask.queue].0,
             licenses: ask.licenses.keys().map(|name| in_use(name)).collect(),
@@ -49,7 +49,7 @@ impl<'s> Planner<'s> {
     }
 
     /// The further tasks that the quota, the queue and the licenses each allow.
-    fn rooms(&self, owner: &str, ask: &Requirements, shape: &Shape, taken: &Taken) -> [u64; 3] {
+    fn rooms(&self, owner: &str, ask: &Requirements, shape: &Shape, taken: &LimitUsage) -> [u64; 3] {
         let queue = &self.state.queues[&*ask.queue];
         let by_license = ask.licenses.iter().map(|(name, each)| {
             let in_use = taken.licenses.get(&**name).copied().unwrap_or_default();
@@ -95,7 +95,11 @@ impl<'s> Planner<'s> {
     }
 
     /// A job's allowance, and the first reservation that leaves it too little for a start.
-    pub(in crate::plan) fn allowance_of(&self, job: &Contender, shape: &Shape) -> (u64, Option<&Held<'s>>) {
+    pub(in crate::plan) fn allowance_of(
+        &self,
+        job: &Contender,
+        shape: &Shape,
+    ) -> (u64, Option<&PlannedReservation<'s>>) {
         let needed = u64::from(job.ask.nodes.max(1));
         let (mut room, mut others) = (self.room_beside(job.owner, job.ask, shape, &[]), Vec::new());
         for held in self.reserving.held.iter().filter(|held| !self.passes(job, held)) {
@@ -122,12 +126,12 @@ impl<'s> Planner<'s> {
         let stage = self.stage_at(job, &self.taken_of(job.owner, job.ask));
         let is_possible = match stage {
             Stage::Workers => job.ask.shapes.iter().any(is_free),
-            _ => self.stage_at(job, &Taken::default()) == Stage::Workers,
+            _ => self.stage_at(job, &LimitUsage::default()) == Stage::Workers,
         };
         is_possible.then_some(stage)
     }
 
-    fn stage_at(&self, job: &Contender, taken: &Taken) -> Stage {
+    fn stage_at(&self, job: &Contender, taken: &LimitUsage) -> Stage {
         let stages = job.ask.shapes.iter().map(|shape| {
             let rooms = self.rooms(job.owner, job.ask, shape, taken);
             let short = rooms.iter().position(|room| *room < job.ask.nodes.max(1).into());

@@ -2,14 +2,14 @@
 
 use proto::internal::Reservation;
 
-use super::{Clock, Contender, Held, Start};
+use super::{Clock, Contender, PlannedReservation, Start};
 use crate::{
-    plan::{Planner, Tenure, Worker, gangs::Site},
+    plan::{Planner, Worker, WorkerLifetime, gangs::Site},
     shape::Shape,
 };
 
 /// The spare workers that a search compares once it has found a near start, a far one, or none.
-const COMPARED: [usize; 3] = [32, 256, 2_048];
+const MAX_COMPARED_WORKERS: [usize; 3] = [32, 256, 2_048];
 
 /// The room of a reservation.
 #[derive(Debug, Clone)]
@@ -66,7 +66,8 @@ impl<'s> Planner<'s> {
         let (state, ask) = (self.state, holder.ask);
         if ask.nodes == 0 {
             self.steps = self.steps.saturating_sub(self.workers.len());
-            let suits = |worker: &Worker| worker.tenure != Tenure::Expected && ask.shape_on(worker.about).is_some();
+            let suits =
+                |worker: &Worker| worker.tenure != WorkerLifetime::Expected && ask.shape_on(worker.about).is_some();
             let workers: Vec<usize> = (0..self.workers.len()).filter(|at| suits(&self.workers[*at])).collect();
             return Vec::from_iter((!workers.is_empty()).then_some(Site { pool: "", zone: "", workers }));
         }
@@ -157,7 +158,9 @@ impl<'s> Planner<'s> {
         });
         let (mut candidates, mut near, mut known) = (Vec::new(), 0, 0);
         for worker in workers {
-            if candidates.len() >= wanted + COMPARED[usize::from(near < wanted) + usize::from(known < wanted)] {
+            if candidates.len()
+                >= wanted + MAX_COMPARED_WORKERS[usize::from(near < wanted) + usize::from(known < wanted)]
+            {
                 break;
             }
             let shapes = holder.ask.shapes.iter().filter(|shape| shape.fits(&worker.about.capacity));
@@ -196,11 +199,11 @@ impl<'s> Planner<'s> {
             })
         });
         let places = (0..free).map(|_| Candidate { start: booted, on: None, is_place: true });
-        (places.collect(), taken.take(COMPARED[2]).collect(), most - free)
+        (places.collect(), taken.take(MAX_COMPARED_WORKERS[2]).collect(), most - free)
     }
 
     /// Whether a pool has started a machine for other work since a multi-node job's reservation, and it has run nothing yet.
-    pub(super) fn is_new_machine(&self, worker: &Worker, held: &Held) -> bool {
+    pub(super) fn is_new_machine(&self, worker: &Worker, held: &PlannedReservation) -> bool {
         let Some(health) = self.state.sessions.get(&worker.session).map(|session| &session.health) else {
             return false;
         };

@@ -9,7 +9,7 @@ use proto::v1::{Cause, TaskState, Timeline, TimelineAttempt, WorkerOccupancy};
 
 use crate::{
     State, Visibility,
-    job::{CHUNK, Fact, Job, Phase, TaskPhase},
+    job::{CHUNK, EndedAttempt, Job, Phase, TaskPhase},
     limits,
     view::{state_of, timestamp},
 };
@@ -199,7 +199,7 @@ impl Scan<'_> {
     }
 }
 
-fn ended(job_id: u64, fact: &Fact) -> TimelineAttempt {
+fn ended(job_id: u64, fact: &EndedAttempt) -> TimelineAttempt {
     let state = match fact.place {
         TaskPhase::Succeeded => TaskState::Succeeded,
         TaskPhase::Cancelled => TaskState::Cancelled,

@@ -9,14 +9,14 @@ use crate::{
     bucket::{Bucket, Upload},
 };
 
-/// What is left of a quota.
+/// The unused part of a quota.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Room {
+pub(super) struct RemainingQuota {
     bytes: u64,
     archives: usize,
 }
 
-impl Room {
+impl RemainingQuota {
     /// The room that is left beside the archive with this key; `None` if it doesn't fit.
     fn beside(self, key: &str) -> Option<Self> {
         let bytes = self.bytes.checked_sub(size_in(key).unwrap_or_default())?;
@@ -25,12 +25,12 @@ impl Room {
 }
 
 /// Refuses an archive that doesn't fit beside its owner's stored ones. Returns the room that it would leave.
-pub(super) async fn check(bucket: &Bucket, key: &str, quota_gib: u64) -> Result<Room, Status> {
+pub(super) async fn check(bucket: &Bucket, key: &str, quota_gib: u64) -> Result<RemainingQuota, Status> {
     let (prefix, name) = split(key);
     let stored = bucket.list(prefix).await.map_err(store_error)?;
     let others: Vec<&str> = stored.iter().map(|(other, _)| other.as_str()).filter(|other| *other != name).collect();
-    let quota = Room { bytes: quota_gib.saturating_mul(1 << 30), archives: ARCHIVES_OF_AN_OWNER };
-    others.iter().copied().chain([name]).try_fold(quota, Room::beside).ok_or_else(|| {
+    let quota = RemainingQuota { bytes: quota_gib.saturating_mul(1 << 30), archives: ARCHIVES_OF_AN_OWNER };
+    others.iter().copied().chain([name]).try_fold(quota, RemainingQuota::beside).ok_or_else(|| {
         let mib = |name: &str| size_in(name).unwrap_or_default().div_ceil(1 << 20);
         let message = format!(
             "an upload of {} MiB would exceed your quota of {quota_gib} GiB in {ARCHIVES_OF_AN_OWNER} archives: you have \
@@ -66,7 +66,7 @@ pub(super) async fn begin_upload(bucket: &Bucket, key: &str, quota_gib: u64) -> 
 }
 
 /// The uploads, other than `own`, that don't fit into `room`. Newer ones are kept first.
-fn excess<'a>(uploads: &'a [Upload], own: &str, mut room: Room) -> Vec<&'a Upload> {
+fn excess<'a>(uploads: &'a [Upload], own: &str, mut room: RemainingQuota) -> Vec<&'a Upload> {
     let mut excess = Vec::new();
     for upload in uploads.iter().rev().filter(|upload| upload.id != own) {
         match room.beside(&upload.key) {
@@ -95,7 +95,7 @@ mod tests {
         for (bytes, archives, expected) in
             [(20, 2, vec![]), (19, 2, vec!["old"]), (20, 1, vec!["old"]), (9, 2, vec!["new", "old"])]
         {
-            let excess = excess(&uploads, "own", Room { bytes, archives });
+            let excess = excess(&uploads, "own", RemainingQuota { bytes, archives });
             assert_eq!(excess.iter().map(|upload| upload.id.as_str()).collect::<Vec<_>>(), expected);
         }
     }

@@ -12,7 +12,7 @@ use proto::{
 };
 use tonic::{Code, Extensions, Status};
 
-use crate::api::{Front, status};
+use crate::api::{Frontend, status};
 
 /// The first rules version whose members all relay a submit of the full size.
 const LARGE_RELAY_RULES: u32 = 8;
@@ -55,7 +55,7 @@ pub(super) fn check_count(method: Method, request: &Bytes) -> Result<(), Status>
 }
 
 /// Refuses a request that a leader of an older release couldn't receive.
-pub(super) async fn check_relay(front: &Front, extensions: &Extensions, request: &Request) -> Result<(), Status> {
+pub(super) async fn check_relay(front: &Frontend, extensions: &Extensions, request: &Request) -> Result<(), Status> {
     if !matches!(request, Request::SubmitJobs(_) | Request::PlanJobs(_))
         || request.encoded_len() <= MAX_OLDER_SUBMIT_BYTES
     {

@@ -37,16 +37,16 @@ use crate::{
 const WAITING_ANSWERS: usize = 65_536;
 const WAITING_BYTES: usize = 512 << 20;
 
-/// The way back to one front, for all of its calls.
+/// The channel for the answers to all calls of one relaying coordinator.
 #[derive(Clone)]
-pub struct Down {
+pub struct ReplyChannel {
     frames: mpsc::Sender<(Result<RelayDown, Status>, usize)>,
     waiting: Arc<AtomicUsize>,
     /// Notified when a frame is dropped. The stream must then end, or calls would wait for that frame for ever.
     broken: Arc<Notify>,
 }
 
-impl Down {
+impl ReplyChannel {
     fn new() -> (Self, impl Stream<Item = Result<RelayDown, Status>>) {
         let (frames, receiver) = mpsc::channel(WAITING_ANSWERS);
         let down = Self { frames, waiting: Arc::default(), broken: Arc::default() };
@@ -90,8 +90,8 @@ impl RelayService for Relays {
         if !leadership.leading {
             return Err(status::from_refusal(&not_leading()));
         }
-        let (down, frames) = Down::new();
-        let stream = Front { running, identity: front, down, calls: Arc::default() };
+        let (down, frames) = ReplyChannel::new();
+        let stream = FrontendStream { running, identity: front, down, calls: Arc::default() };
         tokio::spawn(stream.serve(request.into_inner(), leadership.term));
         Ok(Response::new(Box::pin(frames)))
     }
@@ -147,15 +147,15 @@ impl RelayedCalls {
     }
 }
 
-/// One front's stream.
-struct Front {
+/// The stream of one relaying coordinator.
+struct FrontendStream {
     running: Arc<Running>,
     identity: Arc<Identity>,
-    down: Down,
+    down: ReplyChannel,
     calls: Arc<RelayedCalls>,
 }
 
-impl Front {
+impl FrontendStream {
     async fn serve(self, mut up: Streaming<RelayUp>, term: u64) {
         let mut leadership = self.running.leadership();
         loop {

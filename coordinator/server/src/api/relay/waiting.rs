@@ -13,7 +13,7 @@ const BYTES: usize = 64 << 20;
 
 /// The counts of the frames that are queued on one link.
 #[derive(Default)]
-pub struct Waiting {
+pub struct QueuedFrames {
     calls: Amount,
     streams: Amount,
     /// The queued amount of each stream that has queued frames, by call.
@@ -26,7 +26,7 @@ struct Amount {
     bytes: usize,
 }
 
-impl Waiting {
+impl QueuedFrames {
     /// Whether another call may be opened.
     pub fn takes_call(&self) -> bool {
         self.calls.frames < FRAMES && self.calls.bytes < BYTES
@@ -69,7 +69,7 @@ mod tests {
     fn a_flood_of_one_worker_leaves_room_for_other_workers_and_for_calls() {
         let frame = RelayUp { call: 1, frame: Some(Frame::Worker(Default::default())) };
         for bytes in [1, 1 << 20] {
-            let (mut waiting, mut count) = (Waiting::default(), 0);
+            let (mut waiting, mut count) = (QueuedFrames::default(), 0);
             while waiting.takes_message(1) {
                 waiting.add(&frame, bytes);
                 count += 1;

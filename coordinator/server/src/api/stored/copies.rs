@@ -5,8 +5,8 @@ use log_format::copies;
 use proto::internal::StoredLog;
 use proto::v1::{LogStream, ReadLogsResponse};
 
-use super::{Missing, PIECE, Sender, Stored, range};
-use crate::bucket::Trouble;
+use super::{PIECE, Sender, Stored, StoredLogError, range};
+use crate::bucket::BucketError;
 
 impl Stored {
     /// Sends one stream from `offset` on; negative: before its end. Bytes that S3 doesn't return count as lost, so that
@@ -17,12 +17,12 @@ impl Stored {
         stream: LogStream,
         offset: i64,
         sender: &Sender,
-    ) -> Result<(), Missing> {
+    ) -> Result<(), StoredLogError> {
         let attempt = log.attempt.unwrap_or_default();
         let send = |offset, data, lost_bytes, end| async move {
             let piece =
                 ReadLogsResponse { stream: stream as i32, attempt: attempt.attempt, offset, data, lost_bytes, end };
-            sender.send(Ok(piece)).await.map_err(|_| Missing::Gone)
+            sender.send(Ok(piece)).await.map_err(|_| StoredLogError::Gone)
         };
         let folder = copies::folder(log.session, &attempt);
         let names = self.bucket.list(&folder).await.inspect_err(complain).unwrap_or_default();
@@ -57,8 +57,8 @@ impl Stored {
     }
 }
 
-fn complain(trouble: &Trouble) {
-    if !matches!(trouble, Trouble::NoBucket) {
+fn complain(trouble: &BucketError) {
+    if !matches!(trouble, BucketError::NoBucket) {
         tracing::warn!(%trouble, "can't read the copy of a lost attempt's log");
     }
 }

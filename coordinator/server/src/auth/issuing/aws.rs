@@ -25,13 +25,13 @@ use tokio::sync::OnceCell;
 use self::{
     callers::Callers,
     service::{Caller, Service},
-    used::Used,
+    used::UsedSignatures,
 };
-use super::proven::{Proven, Refused, refused};
+use super::proven::{ProofError, Proven, refused};
 use crate::declared_pools::DeclaredPools;
 
 /// Timeout of a request to AWS STS, including name lookup and connecting.
-const PATIENCE: Duration = Duration::from_secs(5);
+const STS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The settings for admitting callers by their AWS identity.
 #[derive(Debug, Clone, Default)]
@@ -48,7 +48,7 @@ pub struct Settings {
 
 /// An error in [`Settings`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Unusable {
+pub enum SettingsError {
     /// The region's name is malformed.
     #[error("`{0}` isn't an AWS region; write one like `eu-central-1`")]
     Region(String),
@@ -69,7 +69,7 @@ pub enum Unusable {
 
 impl Settings {
     /// Checks that [`Sts::new`] accepts these settings.
-    pub fn check(&self) -> Result<(), Unusable> {
+    pub fn check(&self) -> Result<(), SettingsError> {
         self.place()?;
         Callers::new(self).map(drop)
     }
@@ -82,17 +82,18 @@ impl Settings {
     }
 
     /// The host that callers sign for, and the URL that is asked.
-    fn place(&self) -> Result<(String, Uri), Unusable> {
-        let host = millgrid_aws::caller::sts_host(&self.region).ok_or_else(|| Unusable::Region(self.region.clone()))?;
+    fn place(&self) -> Result<(String, Uri), SettingsError> {
+        let host =
+            millgrid_aws::caller::sts_host(&self.region).ok_or_else(|| SettingsError::Region(self.region.clone()))?;
         let url = self.endpoint.clone().unwrap_or_else(|| format!("https://{host}"));
         Ok((host, checked(url)?))
     }
 }
 
-fn checked(url: String) -> Result<Uri, Unusable> {
+fn checked(url: String) -> Result<Uri, SettingsError> {
     match url.parse::<Uri>() {
         Ok(uri) if is_safe(&uri) && uri.path() == "/" && uri.query().is_none() => Ok(uri),
-        _ => Err(Unusable::Endpoint(url)),
+        _ => Err(SettingsError::Endpoint(url)),
     }
 }
 
@@ -116,8 +117,8 @@ pub struct Sts {
     /// The region's standard host, and the URL that is asked unless the AWS configuration names another.
     standard: (String, Uri),
     has_endpoint: bool,
-    service: OnceCell<Result<Service, Unusable>>,
-    used: Used,
+    service: OnceCell<Result<Service, SettingsError>>,
+    used: UsedSignatures,
 }
 
 impl Sts {
@@ -137,7 +138,7 @@ impl Sts {
             standard,
             has_endpoint,
             service: OnceCell::new(),
-            used: Used::default(),
+            used: UsedSignatures::default(),
         }
     }
 
@@ -146,7 +147,7 @@ impl Sts {
         self.service().await.map(|service| service.variant_host().to_owned()).unwrap_or_default()
     }
 
-    async fn service(&self) -> Result<&Service, Refused> {
+    async fn service(&self) -> Result<&Service, ProofError> {
         let service = self.service.get_or_init(|| self.find_service()).await;
         service
             .as_ref()
@@ -154,14 +155,14 @@ impl Sts {
     }
 
     /// `aws_sts_endpoint` takes precedence over the standard AWS configuration.
-    async fn find_service(&self) -> Result<Service, Unusable> {
+    async fn find_service(&self) -> Result<Service, SettingsError> {
         let (host, uri) = self.standard.clone();
         let endpoint = if self.has_endpoint { Some(StsEndpoint::Standard) } else { sts_endpoint(&self.region).await };
-        Ok(match endpoint.ok_or_else(|| Unusable::Region(self.region.clone()))? {
-            StsEndpoint::Standard => Service::new(host, uri, PATIENCE),
-            StsEndpoint::Configured(url) => Service::new(host, checked(url)?, PATIENCE),
+        Ok(match endpoint.ok_or_else(|| SettingsError::Region(self.region.clone()))? {
+            StsEndpoint::Standard => Service::new(host, uri, STS_TIMEOUT),
+            StsEndpoint::Configured(url) => Service::new(host, checked(url)?, STS_TIMEOUT),
             StsEndpoint::Variant(variant) => {
-                Service::new(host, checked(format!("https://{variant}"))?, PATIENCE).with_variant(variant)
+                Service::new(host, checked(format!("https://{variant}"))?, STS_TIMEOUT).with_variant(variant)
             }
         })
     }
@@ -171,7 +172,7 @@ impl Sts {
         Self { declared, ..self }
     }
 
-    async fn identify(&self, caller: &Caller) -> Result<Proven, Refused> {
+    async fn identify(&self, caller: &Caller) -> Result<Proven, ProofError> {
         let Some(declared) = &self.declared else { return self.callers.find(caller) };
         let known = || self.callers.with_roles(declared.roles().unwrap_or_default());
         // A worker of a new pool would otherwise get a client's certificate, and keep it.
@@ -179,14 +180,14 @@ impl Sts {
             declared.catch_up().await;
             if declared.roles().is_none() {
                 let refusal = refused("this coordinator can't read `declared_pools` yet", "its log says why");
-                return Err(Refused { passing: true, ..refusal });
+                return Err(ProofError { passing: true, ..refusal });
             }
         }
         known().find(caller)
     }
 
     /// The identity that `proof` establishes. The proof must be signed for `binding`, which is hexadecimal.
-    pub async fn verify(&self, proof: &AwsProof, binding: &str) -> Result<Proven, Refused> {
+    pub async fn verify(&self, proof: &AwsProof, binding: &str) -> Result<Proven, ProofError> {
         let signed = Signed::read(proof, &self.region, SystemTime::now())?;
         let caller = self.service().await?.who_signed(&signed, &proof.host, binding).await?;
         let proven = self.identify(&caller).await?;

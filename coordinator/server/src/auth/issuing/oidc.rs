@@ -1,10 +1,10 @@
 //! Authentication of people and CI by the id tokens of trusted OpenID Connect providers.
 
 use coordinator_auth::id_token::claimed_issuer;
-pub use coordinator_auth::id_token::{Algorithm, Settings, Unusable, algorithm};
+pub use coordinator_auth::id_token::{Algorithm, Settings, SettingsError, algorithm};
 use proto::v1::IdentityProvider;
 
-use super::proven::{Proven, Refused, refused};
+use super::proven::{ProofError, Proven, refused};
 use crate::config::Secret;
 
 mod keys;
@@ -57,7 +57,7 @@ impl Providers {
     }
 
     /// The identity that the token establishes, by the keys and rules of the provider that it names as its issuer.
-    pub async fn verify(&self, id_token: &str, binding: &str) -> Result<Proven, Refused> {
+    pub async fn verify(&self, id_token: &str, binding: &str) -> Result<Proven, ProofError> {
         let (trusted, provider) = match claimed_issuer(id_token) {
             Some(issuer) => self.0.iter().find(|(trusted, _)| trusted.settings.issuer == issuer).ok_or_else(|| {
                 let all: Vec<String> = self.0.iter().map(|(one, _)| format!("`{}`", one.settings.issuer)).collect();
@@ -84,15 +84,15 @@ pub struct Provider {
 
 impl Provider {
     /// Validates the settings. The provider is not contacted until the first token arrives.
-    pub fn new(settings: Settings) -> Result<Self, Unusable> {
+    pub fn new(settings: Settings) -> Result<Self, SettingsError> {
         settings.check()?;
         let keys = keys::Keys::of(&settings.issuer)
-            .map_err(|error| Unusable { field: "issuer", problem: error.to_string() })?;
+            .map_err(|error| SettingsError { field: "issuer", problem: error.to_string() })?;
         Ok(Self { settings, keys })
     }
 
     /// The identity that the token establishes. `binding` is the nonce that a person's token must have.
-    pub async fn verify(&self, id_token: &str, binding: &str) -> Result<Proven, Refused> {
+    pub async fn verify(&self, id_token: &str, binding: &str) -> Result<Proven, ProofError> {
         let header = self.settings.read_header(id_token)?;
         let keys = self.keys.find(header.kid.as_deref(), header.alg).await?;
         self.settings.verify(id_token, &keys, binding)

@@ -12,7 +12,7 @@ use super::{Pems, certificates, unusable};
 use crate::{
     auth::issuing::subject,
     clock,
-    config::{Config, Invalid},
+    config::{Config, InvalidConfigError},
     identity::renewed_by,
 };
 
@@ -20,7 +20,7 @@ use crate::{
 const BACKDATED_S: i64 = 86_400;
 
 /// The certificate and key that a coordinator presents in handshakes.
-pub(super) struct Shown {
+pub(super) struct PresentedCertificate {
     /// The chain, PEM.
     pub cert: Vec<u8>,
     /// The private key, PEM.
@@ -32,12 +32,17 @@ pub(super) struct Shown {
 }
 
 /// A new certificate if the files are a renewer's, or else the files themselves.
-pub(super) fn shown(config: &Config, pems: &Pems) -> Result<Shown, Invalid> {
+pub(super) fn shown(config: &Config, pems: &Pems) -> Result<PresentedCertificate, InvalidConfigError> {
     let der = certificates("cert", &config.cert, &pems.cert)?.remove(0);
     let (_, parsed) = parse_x509_certificate(&der).map_err(|error| unusable("cert", &config.cert, &error))?;
     let expires_s = parsed.validity().not_after.timestamp();
     let Some(name) = renewed_by(&parsed) else {
-        return Ok(Shown { cert: pems.cert.clone(), key: pems.key.clone(), expires_s, fresh_s: i64::MIN..i64::MAX });
+        return Ok(PresentedCertificate {
+            cert: pems.cert.clone(),
+            key: pems.key.clone(),
+            expires_s,
+            fresh_s: i64::MIN..i64::MAX,
+        });
     };
     let signs = KeyPair::from_pem(&String::from_utf8_lossy(&pems.key));
     let signs = signs.map_err(|error| unusable("key", &config.key, &error))?;
@@ -59,7 +64,12 @@ pub(super) fn shown(config: &Config, pems: &Pems) -> Result<Shown, Invalid> {
     let failed = |error: rcgen::Error| unusable("cert", &config.cert, &error);
     let (key, renewer) = (KeyPair::generate().map_err(failed)?, Issuer::from_ca_cert_der(&der, signs).map_err(failed)?);
     let cert = [params.signed_by(&key, &renewer).map_err(failed)?.pem().as_bytes(), &pems.cert].concat();
-    Ok(Shown { cert, key: key.serialize_pem().into_bytes(), expires_s, fresh_s: now_s..now_s + life_s * 2 / 3 })
+    Ok(PresentedCertificate {
+        cert,
+        key: key.serialize_pem().into_bytes(),
+        expires_s,
+        fresh_s: now_s..now_s + life_s * 2 / 3,
+    })
 }
 
 fn host(name: &GeneralName) -> Option<SanType> {

@@ -8,18 +8,18 @@ use proto::v1::Member;
 use tokio::time::{Instant, sleep};
 use tonic::transport::ClientTlsConfig;
 
-use super::{NotBegun, summary::listed};
+use super::{RestoreError, summary::listed};
 use crate::{
     backup,
-    bucket::{Bucket, Trouble},
+    bucket::{Bucket, BucketError},
     cluster::{
         member::ask_who,
         prefix_lock::{self, Claim, MemberAddress},
     },
 };
 
-/// Signs of life are looked for this many times during the wait.
-const LOOKS: u32 = 10;
+/// The number of checks for a running cluster during the wait.
+const LIVENESS_CHECKS: u32 = 10;
 
 /// The last log entry of the state that a new cluster starts from.
 pub(super) struct Position<'a> {
@@ -30,7 +30,7 @@ pub(super) struct Position<'a> {
 
 /// The URLs of the backups with writes that `source` lacks: a later one of its own cluster, and the newest one of the
 /// cluster that holds the prefix lock, if that is another.
-pub(super) async fn newer_backups(bucket: &Bucket, source: &Position<'_>) -> Result<Vec<String>, Trouble> {
+pub(super) async fn newer_backups(bucket: &Bucket, source: &Position<'_>) -> Result<Vec<String>, BucketError> {
     if !bucket.is_set() {
         return Ok(Vec::new());
     }
@@ -60,8 +60,8 @@ impl<'a> Predecessor<'a> {
         tls: &'a ClientTlsConfig,
         claim: &Claim,
         silence: Duration,
-    ) -> Result<Self, NotBegun> {
-        let failed = |trouble| NotBegun::Bucket { place: bucket.url(""), trouble };
+    ) -> Result<Self, RestoreError> {
+        let failed = |trouble| RestoreError::Bucket { place: bucket.url(""), trouble };
         let published = MemberAddress::read_all(bucket).await.map_err(failed)?;
         let members = claim.members.iter().cloned().chain(published).map(Member::from).collect();
         let heartbeat = prefix_lock::heartbeat(bucket).await.map_err(failed)?;
@@ -70,24 +70,24 @@ impl<'a> Predecessor<'a> {
         watched.check().await?;
         eprintln!("waiting {} s to make sure that cluster {} is down ...", silence.as_secs(), claim.cluster_id);
         while Instant::now() < end {
-            sleep(silence / LOOKS).await;
+            sleep(silence / LIVENESS_CHECKS).await;
             watched.check().await?;
         }
         Ok(watched)
     }
 
     /// Refuses if a quorum answers, or the heartbeat has changed since the watch began.
-    pub(super) async fn check(&self) -> Result<(), NotBegun> {
+    pub(super) async fn check(&self) -> Result<(), RestoreError> {
         refuse_living(&self.cluster_id, None, &self.members, self.tls).await?;
         let place = self.bucket.url(prefix_lock::LEADS);
         match prefix_lock::heartbeat(self.bucket).await {
-            Ok(Some(now)) if Some(&now) != self.heartbeat.as_ref() => Err(NotBegun::Refused(format!(
+            Ok(Some(now)) if Some(&now) != self.heartbeat.as_ref() => Err(RestoreError::Refused(format!(
                 "cluster {} is still running: its leader writes to {place}; stop it first, or give the new cluster \
                  another `grid_prefix`",
                 self.cluster_id
             ))),
             Ok(_) => Ok(()),
-            Err(trouble) => Err(NotBegun::Bucket { place, trouble }),
+            Err(trouble) => Err(RestoreError::Bucket { place, trouble }),
         }
     }
 }
@@ -98,7 +98,7 @@ pub(super) async fn refuse_living(
     own: Option<u64>,
     members: &[Member],
     tls: &ClientTlsConfig,
-) -> Result<(), NotBegun> {
+) -> Result<(), RestoreError> {
     let asked = members.iter().filter(|member| own != Some(member.id)).map(|member| ask_who(&member.address, tls));
     let answers = join_all(asked).await.into_iter().flatten();
     let living: BTreeMap<String, usize> =
@@ -109,7 +109,7 @@ pub(super) async fn refuse_living(
         return Ok(());
     }
     let names = listed(&living.into_keys().collect::<Vec<_>>());
-    Err(NotBegun::Refused(match (own, names.as_str()) {
+    Err(RestoreError::Refused(match (own, names.as_str()) {
         (Some(_), "") => {
             "this coordinator is its cluster's only member, so nothing is lost; start it as usual".to_owned()
         }

@@ -9,7 +9,7 @@ use scheduler::Interrupted;
 
 /// The summary of a restore or recovery, for display.
 #[derive(Debug, Default)]
-pub struct Begun {
+pub struct RestoreSummary {
     pub(super) source: String,
     /// The time of the last known entry, in milliseconds since the Unix epoch.
     pub(super) last_ms: i64,
@@ -24,9 +24,9 @@ pub struct Begun {
     pub(super) first: String,
 }
 
-impl fmt::Display for Begun {
+impl fmt::Display for RestoreSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Begun { source, jobs, interrupted, lost, segments, first, .. } = self;
+        let RestoreSummary { source, jobs, interrupted, lost, segments, first, .. } = self;
         let last = SystemTime::UNIX_EPOCH + Duration::from_millis(self.last_ms.max(0) as u64);
         let ago = humantime::format_duration(Duration::from_secs(last.elapsed().unwrap_or_default().as_secs()));
         let last = humantime::format_rfc3339_seconds(last);

@@ -19,14 +19,14 @@ use super::{Member, Running, joining::ask_who, start::draw_cluster_id};
 use crate::{
     api::status,
     backup,
-    bucket::Trouble,
+    bucket::BucketError,
     clock,
     cluster::prefix_lock::{self, Claim, MemberAddress},
     exit::Exit,
 };
 
 /// Pause between two steps of an automatic bootstrap.
-const AGAIN: Duration = Duration::from_millis(500);
+const STEP_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout for S3 requests. After it a manual bootstrap goes on, and the claim is checked later.
 const ANSWER: Duration = Duration::from_secs(2);
 /// Timeout of one check of the claim, so that a hanging request doesn't hide the end of an S3 outage.
@@ -80,7 +80,7 @@ impl Member {
             let unconfirmed = async {
                 sleep(prefix_lock::retry_pause(&self.config)).await;
                 while !running.is_unconfirmed() {
-                    sleep(AGAIN).await;
+                    sleep(STEP_INTERVAL).await;
                 }
             };
             tokio::select! {
@@ -92,7 +92,7 @@ impl Member {
     }
 
     /// Checks the claim once. A leader writes its heartbeat, and regains its lease if that has run out.
-    async fn check_claim(&self, running: &Running, leads: bool) -> Result<(), Trouble> {
+    async fn check_claim(&self, running: &Running, leads: bool) -> Result<(), BucketError> {
         match self.own_claim(running).await? {
             None if leads => Claim::new(running.cluster_id(), &running.members()).begin(&self.bucket).await?,
             Some(true) if leads => {}
@@ -108,7 +108,7 @@ impl Member {
     }
 
     /// Whether the claim is this cluster's; `None` if there is no claim. Ends the process if it is another cluster's.
-    async fn own_claim(&self, running: &Running) -> Result<Option<bool>, Trouble> {
+    async fn own_claim(&self, running: &Running) -> Result<Option<bool>, BucketError> {
         let Some(Claim { cluster_id, .. }) = Claim::read(&self.bucket).await? else { return Ok(None) };
         let is_own = cluster_id == running.cluster_id();
         if !is_own {
@@ -141,7 +141,7 @@ impl Member {
             let present = Claim::read(&self.bucket).await?.filter(|present| present.cluster_id != request.cluster_id);
             let Some(present) = present else { return Ok(None) };
             let is_backed_up = backup::newest_of(&self.bucket, &present.cluster_id).await?.is_some();
-            Ok::<_, Trouble>(Some((present, is_backed_up)))
+            Ok::<_, BucketError>(Some((present, is_backed_up)))
         });
         let later = |trouble: &dyn std::fmt::Display| {
             // The claim is checked again as soon as the grid runs.
@@ -197,24 +197,24 @@ impl Member {
                 }
                 _ => {}
             }
-            sleep(AGAIN).await;
+            sleep(STEP_INTERVAL).await;
         }
     }
 
     /// One step of the automatic bootstrap. A crash at any step is safe, since the progress is recorded on S3.
-    async fn found_together(&self) -> Result<(), Trouble> {
+    async fn found_together(&self) -> Result<(), BucketError> {
         let mine = MemberAddress::from(&self.record());
         if let Some(claim) = Claim::read(&self.bucket).await? {
             if claim.members.iter().all(|place| place.id != mine.id) {
-                return Err(Trouble::Refused(format!(
+                return Err(BucketError::Refused(format!(
                     "cluster {} already owns `grid_prefix`, so this coordinator asks to join it; if most of its disks \
                      are lost, run `recover` on a surviving one, or else `restore`",
                     claim.cluster_id
                 )));
             }
             info!(cluster_id = claim.cluster_id, "bootstrapping a grid with the other coordinators");
-            let told = self.tell_members(&claim.bootstrap()).await;
-            return told.map(drop).map_err(|refused| Trouble::Refused(refused.message().to_owned()));
+            let told = self.set_first_members(&claim.bootstrap()).await;
+            return told.map(drop).map_err(|refused| BucketError::Refused(refused.message().to_owned()));
         }
         mine.write(&self.bucket).await?;
         let places = MemberAddress::read_all(&self.bucket).await?;

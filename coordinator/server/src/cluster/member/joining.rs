@@ -30,11 +30,11 @@ use crate::{
 };
 
 /// Pause between two join requests.
-const AGAIN: Duration = Duration::from_millis(200);
+const JOIN_INTERVAL: Duration = Duration::from_millis(200);
 /// A coordinator that doesn't answer by then is asked again later.
 const ANSWER: Duration = Duration::from_secs(2);
 /// After this long without a leader, a member looks up the others' addresses.
-const ALONE: Duration = Duration::from_secs(3);
+const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(3);
 /// A member counts as caught up when it is at most this many entries behind the commit index.
 const CLOSE: u64 = 1_000;
 
@@ -67,7 +67,7 @@ impl Member {
                 }
                 Err(_) => {}
             }
-            sleep(AGAIN).await;
+            sleep(JOIN_INTERVAL).await;
         }
     }
 
@@ -80,7 +80,7 @@ impl Member {
         });
         let known = match known {
             Some(address) => Some(address),
-            None => self.look_around().await.first().map(|member| member.peer_address.clone()),
+            None => self.discover_members().await.first().map(|member| member.peer_address.clone()),
         };
         let Some(address) = known else { return Ok(()) };
         let endpoint =
@@ -104,7 +104,7 @@ impl Member {
 
     /// The other coordinators that answer at the endpoints of `join`, or else at the addresses that are published on S3.
     /// Each answer lists the members as that coordinator knows them.
-    async fn look_around(&self) -> Vec<v1::Member> {
+    async fn discover_members(&self) -> Vec<v1::Member> {
         let found = self.ask_at(&self.config.join).await;
         if found.is_empty() { self.ask_at(&self.addresses_on_bucket().await).await } else { found }
     }
@@ -132,10 +132,10 @@ impl Member {
             if leadership.wait_for(|now| now.leader.is_none()).await.is_err() {
                 return;
             }
-            if timeout(ALONE, leadership.wait_for(|now| now.leader.is_some())).await.is_ok() {
+            if timeout(LEADERLESS_TIMEOUT, leadership.wait_for(|now| now.leader.is_some())).await.is_ok() {
                 continue;
             }
-            for answer in self.look_around().await {
+            for answer in self.discover_members().await {
                 running.roster().note_answer(clock::wall_ns(), answer);
             }
         }
@@ -152,7 +152,7 @@ impl Member {
         let Some(first) = snapshot::next(&mut chunks).await? else { return Ok(()) };
         let metadata = first.message.as_ref().and_then(|message| message.snapshot.clone());
         let metadata = metadata.ok_or_else(|| Status::invalid_argument("the first chunk names no snapshot"))?;
-        let failed = |failure: replication::Failure| {
+        let failed = |failure: replication::ReplicaError| {
             self.ending.fail(&failure);
             Status::internal("the disk failed")
         };

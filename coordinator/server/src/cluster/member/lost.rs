@@ -22,7 +22,7 @@ pub const HINT: &str = "it rejoins by itself once a quorum of the other coordina
 
 /// The cluster that last addressed this coordinator's former disk.
 #[derive(Default)]
-pub struct Lost {
+pub struct LostDisk {
     last: Mutex<Option<(Instant, Cluster)>>,
 }
 
@@ -37,7 +37,7 @@ pub struct Cluster {
     pub peer_address: String,
 }
 
-impl Lost {
+impl LostDisk {
     /// Notes a peer's batch as evidence of a lost disk if it is addressed to another id than `own_id`.
     pub fn heard(&self, sender: &str, batch: &PeerBatch, own_id: u64) {
         // In a bootstrap that is under way, some members know of it before others.
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn only_what_is_meant_for_another_disk_counts() {
-        let lost = Lost::default();
+        let lost = LostDisk::default();
         let batch = |to| PeerBatch { cluster_id: "grid".to_owned(), to, ..PeerBatch::default() };
         lost.heard("c2", &batch(7), 7);
         assert_eq!(lost.cluster(), None);

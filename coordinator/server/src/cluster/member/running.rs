@@ -14,7 +14,7 @@ use proto::{
     internal::Refusal,
     v1::{self, MemberStatus},
 };
-use replication::{Configuration, Input, RaftRole, Replica, SnapshotFiles, Status, Unchanged};
+use replication::{Configuration, Input, MembershipError, RaftRole, Replica, SnapshotFiles, Status};
 use tokio::{
     sync::{oneshot, watch},
     time::timeout,
@@ -34,7 +34,7 @@ use crate::{
     identity::Identity,
     insights::Series,
     telemetry::audit,
-    threads::{core::Published, queue, replica, snapshots::Newest},
+    threads::{core::Published, queue, replica, snapshots::NewestSnapshot},
 };
 
 /// Timeout of a request to the replica's thread. That thread never blocks, so a timeout means a fault.
@@ -59,7 +59,7 @@ pub struct Running {
     pub channels: Arc<Channels>,
     /// The snapshots on this disk.
     pub(crate) snapshots: Arc<Mutex<SnapshotFiles>>,
-    pub(super) newest_snapshot: watch::Receiver<Option<Newest>>,
+    pub(super) newest_snapshot: watch::Receiver<Option<NewestSnapshot>>,
     /// The segments of the history on this disk.
     pub(crate) segments: Arc<Files>,
     /// The numbers of all segments and of the segments on this disk.
@@ -131,7 +131,7 @@ impl Running {
     }
 
     /// A watch on the newest snapshot that is stored here.
-    pub fn newest_snapshot(&self) -> watch::Receiver<Option<Newest>> {
+    pub fn newest_snapshot(&self) -> watch::Receiver<Option<NewestSnapshot>> {
         self.newest_snapshot.clone()
     }
 
@@ -230,12 +230,12 @@ impl Running {
             }
             // A leader can't take itself out: the caller's next try reaches its successor.
             self.begin_transfer("").map_err(|refused| status::from_refusal(&refused))?;
-            return Err(crate::cluster::peers::refused(&Unchanged::NotLeading));
+            return Err(crate::cluster::peers::refused(&MembershipError::NotLeading));
         }
         let named = name.clone();
         let unchanged = match change {
-            Change::Add if is_known => Err(Unchanged::NameInUse { name: named }),
-            Change::Replace | Change::Remove if !is_known => Err(Unchanged::Unknown { name: named }),
+            Change::Add if is_known => Err(MembershipError::NameInUse { name: named }),
+            Change::Replace | Change::Remove if !is_known => Err(MembershipError::Unknown { name: named }),
             Change::Add | Change::Replace => self.ask_replica(move |replica| replica.invite(&named)).await?,
             Change::Remove => self.ask_replica(move |replica| replica.remove(&named)).await?,
             Change::Unspecified => {

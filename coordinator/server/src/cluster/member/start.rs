@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, mpsc};
 
 use coordinator_core::{Core, Settings};
 use proto::v1::BootstrapRequest;
-use replication::{DataDirectory, Failure, LogLevel, LogSettings, Replica};
+use replication::{DataDirectory, LogLevel, LogSettings, Replica, ReplicaError};
 use scheduler::State;
 use tokio::{runtime::Handle, sync::watch};
 use tracing::{error, info, warn};
@@ -29,7 +29,9 @@ use crate::{
     history::{Counts, Fetcher, Files},
     insights::{self, Series},
     telemetry::audit,
-    threads::{activity::Duty, calendar, core, digests, history, inbox::Inbox, log, replica, snapshots, watchdog},
+    threads::{
+        activity::CoreActivity, calendar, core, digests, history, inbox::Inbox, log, replica, snapshots, watchdog,
+    },
 };
 
 /// The folder of the history, in the data directory.
@@ -37,33 +39,33 @@ pub const HISTORY: &str = "history";
 
 /// The reason why a member can't start.
 #[derive(Debug, thiserror::Error)]
-pub enum NotStarted {
+pub enum StartError {
     /// The disk failed.
     #[error(transparent)]
-    Disk(#[from] Failure),
+    Disk(#[from] ReplicaError),
     /// The stored snapshot can't be loaded.
     #[error(transparent)]
-    Snapshot(#[from] snapshots::Unloadable),
+    Snapshot(#[from] snapshots::SnapshotLoadError),
     /// A thread can't be spawned.
     #[error("can't start a thread: {0}")]
     Thread(#[from] std::io::Error),
 }
 
-impl NotStarted {
+impl StartError {
     /// The exit status for this error.
     pub fn exit(&self) -> Exit {
         match self {
-            NotStarted::Disk(failure) | NotStarted::Snapshot(snapshots::Unloadable::Failure(failure)) => {
+            StartError::Disk(failure) | StartError::Snapshot(snapshots::SnapshotLoadError::Failure(failure)) => {
                 Exit::of(failure)
             }
-            NotStarted::Snapshot(snapshots::Unloadable::Malformed { .. }) => Exit::Corrupt,
-            NotStarted::Thread(_) => Exit::Failed,
+            StartError::Snapshot(snapshots::SnapshotLoadError::Malformed { .. }) => Exit::Corrupt,
+            StartError::Thread(_) => Exit::Failed,
         }
     }
 }
 
 /// Opens the data directory; an empty one gets an identity of its own, random and for good.
-pub(super) fn open_directory(config: &Config) -> Result<DataDirectory, Failure> {
+pub(super) fn open_directory(config: &Config) -> Result<DataDirectory, ReplicaError> {
     let mut directory = DataDirectory::open(&config.data_dir, &config.name, draw_id())?;
     directory.keep_reserve(disk::reserve_bytes(config.election));
     Ok(directory)
@@ -74,7 +76,7 @@ pub(super) fn start(
     member: &Member,
     directory: &DataDirectory,
     record: &BootstrapRequest,
-) -> Result<Arc<Running>, NotStarted> {
+) -> Result<Arc<Running>, StartError> {
     let config = &member.config;
     let me = directory.identity().member_id;
     let (file_log, files, recovered) = directory.recover(LogSettings::default())?;
@@ -125,7 +127,7 @@ pub(super) fn start(
     let roster = Arc::new(Roster::new(index, members));
     roster.note(clock::wall_ns(), member.record());
     let channels = Arc::new(Channels::new(Arc::clone(&roster), me, member.tls.dials()));
-    let newest = watch::Sender::new(stored.map(|metadata| snapshots::Newest::of(metadata, &state)));
+    let newest = watch::Sender::new(stored.map(|metadata| snapshots::NewestSnapshot::of(metadata, &state)));
     let leadership = watch::Sender::new(Leadership::default());
     let status = Arc::new(RwLock::new(consensus.status()));
     let decider = Core::new(core_settings, index, state);
@@ -173,11 +175,11 @@ pub(super) fn start(
     })?;
     threads.extend(handles);
     let to_others = watch::Sender::default();
-    let duty = Arc::new(Duty::default());
+    let duty = Arc::new(CoreActivity::default());
     tokio::spawn(reports::tell(Arc::clone(&channels), to_others.subscribe(), Arc::clone(&duty)));
     let (lives, core_lives) = mpsc::channel();
     let watchdog = watchdog::Parts {
-        look: watchdog::LOOK,
+        look: watchdog::CHECK_INTERVAL,
         duty: Arc::clone(&duty),
         replica: to_replica.clone(),
         leadership: leadership.subscribe(),

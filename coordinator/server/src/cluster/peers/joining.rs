@@ -8,7 +8,7 @@ use proto::{
     ErrorReason,
     internal::{FetchSnapshotRequest, JoinRequest, JoinResponse, PeerMessage, SnapshotChunk},
 };
-use replication::{JoinState, SnapshotMetadata, Unchanged};
+use replication::{JoinState, MembershipError, SnapshotMetadata};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
@@ -43,7 +43,7 @@ pub(super) async fn join(running: &Running, identity: &Identity, request: JoinRe
             Ok(JoinResponse { learner: place == JoinState::Learner, voter: place == JoinState::Voter, ..answer })
         }
         // Leadership has moved, or another change is in progress. The newcomer will ask again.
-        Err(Unchanged::NotLeading | Unchanged::Busy) => Ok(answer),
+        Err(MembershipError::NotLeading | MembershipError::Busy) => Ok(answer),
         Err(unchanged) => Err(refused(&unchanged)),
     }
 }
@@ -63,24 +63,24 @@ fn check_releases(running: &Running, name: &str) -> Result<(), Status> {
 }
 
 /// The status for a refused change of members.
-pub fn refused(unchanged: &Unchanged) -> Status {
+pub fn refused(unchanged: &MembershipError) -> Status {
     let (code, reason, hint) = match unchanged {
-        Unchanged::NotLeading => (Code::Unavailable, ErrorReason::NotLeader, "call again"),
-        Unchanged::Busy => (Code::Unavailable, ErrorReason::Changing, "call again"),
-        Unchanged::Removed { .. } => {
+        MembershipError::NotLeading => (Code::Unavailable, ErrorReason::NotLeader, "call again"),
+        MembershipError::Busy => (Code::Unavailable, ErrorReason::Changing, "call again"),
+        MembershipError::Removed { .. } => {
             (Code::FailedPrecondition, ErrorReason::Removed, "start it with an empty data directory")
         }
-        Unchanged::NameInUse { .. } => (
+        MembershipError::NameInUse { .. } => (
             Code::FailedPrecondition,
             ErrorReason::NameInUse,
             "give this one another name; or stop the other, and this one takes its place by itself",
         ),
-        Unchanged::Unknown { .. } => (
+        MembershipError::Unknown { .. } => (
             Code::NotFound,
             ErrorReason::NotFound,
             "see `millgrid cluster status`; add a new one with `millgrid cluster add NAME`",
         ),
-        Unchanged::NoMajority { .. } => (
+        MembershipError::NoMajority { .. } => (
             Code::FailedPrecondition,
             ErrorReason::NoMajority,
             "bring the others back first; see `millgrid cluster status`",

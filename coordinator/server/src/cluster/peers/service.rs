@@ -50,7 +50,7 @@ impl PeerListener {
     }
 
     /// Before bootstrap: checks the stream's first batch for a sign that this coordinator has lost its disk.
-    async fn hear_of_cluster(&self, request: Request<Streaming<PeerBatch>>) {
+    async fn detect_lost_disk(&self, request: Request<Streaming<PeerBatch>>) {
         let Ok(sender) = identity(request.extensions()) else { return };
         if let Ok(Ok(Some(batch))) = timeout(FIRST_BATCH, request.into_inner().message()).await {
             self.member.lost.heard(&sender.name, &batch, self.member.id());
@@ -80,7 +80,7 @@ impl PeerService for PeerListener {
         let running = match self.member.running() {
             Ok(running) => running,
             Err(refused) => {
-                self.hear_of_cluster(request).await;
+                self.detect_lost_disk(request).await;
                 return Err(refused);
             }
         };

@@ -6,7 +6,7 @@ use std::{
 };
 
 use proto::internal::{SnapshotChunk, peer_service_client::PeerServiceClient};
-use replication::{Failure, Input, PeerMessage, SnapshotFiles, SnapshotMetadata};
+use replication::{Input, PeerMessage, ReplicaError, SnapshotFiles, SnapshotMetadata};
 use tokio::{sync::mpsc, task::spawn_blocking, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
@@ -129,10 +129,10 @@ pub async fn store(
     metadata: SnapshotMetadata,
     first: SnapshotChunk,
     mut chunks: Streaming<SnapshotChunk>,
-) -> Result<Result<(), Failure>, Status> {
+) -> Result<Result<(), ReplicaError>, Status> {
     // One writer for the whole file, off the network's threads; the next start removes an unfinished file.
     let (writer, mut pieces) = mpsc::channel::<SnapshotChunk>(4);
-    let writing = spawn_blocking(move || -> Result<(), Failure> {
+    let writing = spawn_blocking(move || -> Result<(), ReplicaError> {
         let lock = || files.lock().unwrap_or_else(PoisonError::into_inner);
         let mut incoming = lock().receive(&metadata)?;
         while let Some(chunk) = pieces.blocking_recv() {
@@ -143,7 +143,7 @@ pub async fn store(
         }
         if incoming.size() < metadata.size {
             lock().abandon(incoming)?;
-            return Err(Failure::SnapshotDamaged { index: metadata.index, reason: "it ended too early" });
+            return Err(ReplicaError::SnapshotDamaged { index: metadata.index, reason: "it ended too early" });
         }
         lock().finish(incoming).map(|_| ())
     });

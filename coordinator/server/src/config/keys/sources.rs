@@ -6,7 +6,7 @@ use clap::{ArgMatches, CommandFactory, FromArgMatches, ValueHint, parser::ValueS
 use millgrid_config::Sources;
 
 use super::{Keys, Line, Verb};
-use crate::config::Invalid;
+use crate::config::InvalidConfigError;
 
 const ENVIRONMENT: &str = "MILLGRID_COORDINATOR_";
 
@@ -29,7 +29,7 @@ pub enum Task {
 
 /// Reads the task and the keys' sources: the flags of a command line, the process's environment, and the file they name.
 /// A line that clap refuses ends the process, and so does `--help`.
-pub fn read(line: Vec<OsString>) -> Result<(Task, Sources), Invalid> {
+pub fn read(line: Vec<OsString>) -> Result<(Task, Sources), InvalidConfigError> {
     let matches = Line::command().get_matches_from(line);
     let verb = Line::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).verb;
     let task = match verb {
@@ -41,13 +41,13 @@ pub fn read(line: Vec<OsString>) -> Result<(Task, Sources), Invalid> {
     Ok((task, sources(flags)?))
 }
 
-fn sources(flags: &ArgMatches) -> Result<Sources, Invalid> {
+fn sources(flags: &ArgMatches) -> Result<Sources, InvalidConfigError> {
     let keys = Keys::from_arg_matches(flags).unwrap_or_else(|error| error.exit());
     let is_given = |key: &str| flags.value_source(key) == Some(ValueSource::CommandLine);
     let sources = Sources::new(ENVIRONMENT).ignoring_variables(&["config"]).with_flags(&keys, is_given)?;
     let Some(path) = &keys.config else { return Ok(sources) };
     let text = std::fs::read_to_string(path).map_err(|error| {
-        Invalid::Unreadable(format!(
+        InvalidConfigError::Unreadable(format!(
             "`config`: can't read {}: {error}; give the file's path with --config",
             path.display()
         ))

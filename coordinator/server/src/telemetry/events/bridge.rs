@@ -11,7 +11,7 @@ use millgrid_aws::{Access, CallError};
 use tokio::sync::OnceCell;
 use tracing::error;
 
-use super::{NotSent, detail::detail, ends::End};
+use super::{DeliveryError, detail::detail, ends::End};
 use crate::config::EventBus;
 
 /// Entries in one request, as EventBridge limits them.
@@ -19,7 +19,7 @@ const REQUEST_ENTRIES: usize = 10;
 /// Bytes of one request, within EventBridge's limit. The limits of names and labels keep a single entry below it.
 const REQUEST_BYTES: usize = 250_000;
 /// Requests under way at one time.
-const AT_ONCE: usize = 8;
+const MAX_CONCURRENT_REQUESTS: usize = 8;
 /// Characters of a refusal that are logged.
 const MESSAGE_CHARS: usize = 500;
 /// Timeout of a request. The sender repeats failed ones, so the SDK doesn't.
@@ -54,9 +54,10 @@ impl Bridge {
     }
 
     /// Sends each entry once. Entries that were not taken stay in `entries`, and the error says why for one of them.
-    pub async fn put(&self, entries: &mut Vec<Entry>) -> Result<(), NotSent> {
+    pub async fn put(&self, entries: &mut Vec<Entry>) -> Result<(), DeliveryError> {
         let requests = stream::iter(batches(std::mem::take(entries)));
-        let mut answers = requests.map(|batch| async move { (self.request(&batch).await, batch) }).buffered(AT_ONCE);
+        let mut answers =
+            requests.map(|batch| async move { (self.request(&batch).await, batch) }).buffered(MAX_CONCURRENT_REQUESTS);
         let mut result = Ok(());
         while let Some((answer, batch)) = answers.next().await {
             let mut receipts = match answer {
@@ -85,7 +86,7 @@ impl Bridge {
         result
     }
 
-    async fn request(&self, batch: &[Entry]) -> Result<Vec<PutEventsResultEntry>, NotSent> {
+    async fn request(&self, batch: &[Entry]) -> Result<Vec<PutEventsResultEntry>, DeliveryError> {
         let client = self.client.get_or_init(|| self.connect()).await;
         let answer = client.put_events().set_entries(Some(batch.to_vec())).send().await.map_err(CallError::from)?;
         Ok(answer.entries.unwrap_or_default())
@@ -102,9 +103,9 @@ impl Bridge {
     }
 }
 
-fn refused(code: &str, message: &str) -> NotSent {
+fn refused(code: &str, message: &str) -> DeliveryError {
     let cut = |text: &str| text.chars().take(MESSAGE_CHARS).collect();
-    NotSent::Refused { code: cut(code), message: cut(message) }
+    DeliveryError::Refused { code: cut(code), message: cut(message) }
 }
 
 fn batches(entries: Vec<Entry>) -> Vec<Vec<Entry>> {

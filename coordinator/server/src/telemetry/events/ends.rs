@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use proto::v1::{Job, Task};
-use scheduler::{Detail, Notice, State, Unsent};
+use scheduler::{Detail, Notice, State, UnsentEnd};
 use tokio::task::spawn_blocking;
 
-use super::{NotSent, slots::SkippedSlot};
+use super::{DeliveryError, slots::SkippedSlot};
 use crate::threads::inbox::Inbox;
 
 /// Ends in one round.
@@ -33,7 +33,7 @@ impl Reader {
     }
 
     /// The next round; absent when nothing waits. An error leaves the cursor where it was.
-    pub async fn next(&mut self, inbox: &Inbox) -> Result<Option<(Vec<End>, Vec<SkippedSlot>)>, NotSent> {
+    pub async fn next(&mut self, inbox: &Inbox) -> Result<Option<(Vec<End>, Vec<SkippedSlot>)>, DeliveryError> {
         // The channel closes only when the process is ending.
         let Ok(state) = inbox.ask_state().await else { return Ok(None) };
         let (mut round, mut slots, mut last) = (Vec::new(), Vec::new(), None);
@@ -69,9 +69,9 @@ impl Reader {
 }
 
 /// Reads these ends of one job. A job or task that a retry has reopened is skipped: its next end is sent instead.
-fn read(state: &State, of_job: &[Unsent]) -> Vec<End> {
+fn read(state: &State, of_job: &[UnsentEnd]) -> Vec<End> {
     let Some(job) = state.job(of_job[0].job).map(Arc::new) else { return Vec::new() };
-    let end = |unsent: &Unsent| {
+    let end = |unsent: &UnsentEnd| {
         let (task, ended) = match unsent.task {
             None => (None, state.job_has_ended(job.id)),
             Some(ordinal) => (Some(state.task(job.id, ordinal, true)?), state.task_has_ended(job.id, ordinal)),
@@ -82,11 +82,11 @@ fn read(state: &State, of_job: &[Unsent]) -> Vec<End> {
 }
 
 /// A job of the history, alone in a state; absent if its segments hold it no more.
-async fn bring(inbox: &Inbox, state: &State, (job, detail): (u64, Detail)) -> Result<Option<State>, NotSent> {
+async fn bring(inbox: &Inbox, state: &State, (job, detail): (u64, Detail)) -> Result<Option<State>, DeliveryError> {
     let segment = |number: u32| Some((number, state.segments().get(number.checked_sub(1)? as usize)?.clone()));
     let segments = state.segments_of(job, detail).filter_map(segment).collect();
-    let archives = inbox.ask_archives(segments).await.ok().flatten().ok_or(NotSent::History { job })?;
+    let archives = inbox.ask_archives(segments).await.ok().flatten().ok_or(DeliveryError::History { job })?;
     let state = state.clone();
     let brought = spawn_blocking(move || state.brought(job, &archives, detail)).await;
-    brought.ok().and_then(Result::ok).ok_or(NotSent::History { job })
+    brought.ok().and_then(Result::ok).ok_or(DeliveryError::History { job })
 }

@@ -28,9 +28,9 @@ use super::{
 };
 
 /// Timeout of a request to the collector.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// After a failure the collector is left alone for so long.
-const REST: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time after a failure during which nothing is sent to the collector.
+const FAILURE_BACKOFF: Duration = Duration::from_secs(10);
 /// The newest attempts of a task that get a span.
 const ATTEMPTS: usize = 10;
 /// The fields of an event that become attributes.
@@ -61,7 +61,7 @@ impl Collector {
     }
 
     pub async fn send(&mut self, grid: &str, ends: &[End]) {
-        if ends.is_empty() || self.failed.is_some_and(|failed| failed.elapsed() < REST) {
+        if ends.is_empty() || self.failed.is_some_and(|failed| failed.elapsed() < FAILURE_BACKOFF) {
             return;
         }
         let sent = self.export(ends.iter().flat_map(|end| spans(grid, end)).collect()).await;
@@ -87,7 +87,7 @@ impl Collector {
 fn exporter(url: &str) -> Result<SpanExporter, ExportError> {
     let mut exporter = SpanExporter::builder()
         .with_http()
-        .with_http_client(millgrid_http::client_for(url, PATIENCE)?)
+        .with_http_client(millgrid_http::client_for(url, REQUEST_TIMEOUT)?)
         .with_protocol(Protocol::HttpJson)
         .with_endpoint(url)
         // The exporter's retries would sleep on a thread of the runtime.

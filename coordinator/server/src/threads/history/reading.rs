@@ -22,20 +22,20 @@ use crate::{
 };
 
 /// The time without a read after which the cache shrinks to its limit.
-const IDLE: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A message to the thread.
 pub enum Message {
     /// Read these segments and answer.
-    Read { asker: Asker, segments: Vec<(u32, Segment)> },
+    Read { asker: ReadRecipient, segments: Vec<(u32, Segment)> },
     /// The results of fetching a read's missing segments, in their order.
-    Fetched { reading: Reading, fetched: Vec<Option<Bytes>> },
+    Fetched { reading: PendingRead, fetched: Vec<Option<Bytes>> },
     /// End the thread.
     Stop,
 }
 
 /// The receiver of a read's result.
-pub enum Asker {
+pub enum ReadRecipient {
     /// The core, under this ticket.
     Core(u64),
     /// Another part of the process.
@@ -43,8 +43,8 @@ pub enum Asker {
 }
 
 /// One read in progress.
-pub struct Reading {
-    asker: Asker,
+pub struct PendingRead {
+    asker: ReadRecipient,
     segments: Vec<(u32, Expected)>,
     /// The archive of each segment, once it was found.
     found: Vec<Option<Arc<Archive>>>,
@@ -56,7 +56,7 @@ pub fn start(parts: Parts, keeper: Sender<writer::Message>) -> std::io::Result<(
     let mut thread = Thread { parts, keeper, myself: sender.clone(), recent: Recent::default() };
     let handle = super::super::spawn("archives", move || {
         loop {
-            match inbox.recv_timeout(IDLE) {
+            match inbox.recv_timeout(IDLE_TIMEOUT) {
                 Ok(Message::Read { asker, segments }) => thread.read(asker, &segments),
                 Ok(Message::Fetched { reading, fetched }) => thread.fetched(reading, fetched),
                 Err(RecvTimeoutError::Timeout) => thread.recent.unpin(),
@@ -76,11 +76,11 @@ struct Thread {
 }
 
 impl Thread {
-    fn read(&mut self, asker: Asker, segments: &[(u32, Segment)]) {
+    fn read(&mut self, asker: ReadRecipient, segments: &[(u32, Segment)]) {
         let segments: Vec<_> = segments.iter().map(|(number, segment)| (*number, Expected::from(segment))).collect();
         self.recent.pin(segments.iter().map(|(number, _)| *number));
         let found = segments.iter().map(|(number, expected)| self.find(*number, expected)).collect();
-        let reading = Reading { asker, segments, found };
+        let reading = PendingRead { asker, segments, found };
         let missing = reading.missing();
         if missing.is_empty() {
             return self.answer(reading);
@@ -107,7 +107,7 @@ impl Thread {
         }
     }
 
-    fn fetched(&mut self, mut reading: Reading, fetched: Vec<Option<Bytes>>) {
+    fn fetched(&mut self, mut reading: PendingRead, fetched: Vec<Option<Bytes>>) {
         for ((number, _), data) in reading.missing().into_iter().zip(fetched) {
             let Some(data) = data else { continue };
             let archive = self.decode(number, &data);
@@ -135,16 +135,16 @@ impl Thread {
         }
     }
 
-    fn answer(&self, reading: Reading) {
+    fn answer(&self, reading: PendingRead) {
         let archives = reading.found.into_iter().collect();
         match reading.asker {
-            Asker::Core(ticket) => self.parts.core.push(Input::HistoryRead { ticket, archives }),
-            Asker::Other(answer) => drop(answer.send(archives)),
+            ReadRecipient::Core(ticket) => self.parts.core.push(Input::HistoryRead { ticket, archives }),
+            ReadRecipient::Other(answer) => drop(answer.send(archives)),
         }
     }
 }
 
-impl Reading {
+impl PendingRead {
     fn missing(&self) -> Vec<(u32, Expected)> {
         let places = self.segments.iter().zip(&self.found);
         places.filter(|(_, found)| found.is_none()).map(|(segment, _)| *segment).collect()

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The threads on a disk of their own, of a member that has no others to ask.
-struct Alone {
+struct SingleMember {
     history: History,
     threads: [JoinHandle<()>; 2],
     parts: Parts,
@@ -29,8 +29,8 @@ struct Alone {
     _runtime: Runtime,
 }
 
-impl Alone {
-    fn start(folder: TempDir) -> Alone {
+impl SingleMember {
+    fn start(folder: TempDir) -> SingleMember {
         let runtime = Runtime::new().unwrap();
         let roster = Arc::new(Roster::new(0, Configuration::default()));
         let channels = Arc::new(Channels::new(roster, 1, Box::new(|| (0, ClientTlsConfig::new()))));
@@ -42,11 +42,11 @@ impl Alone {
             counts: Arc::default(),
         };
         let (history, threads) = start(parts.clone()).unwrap();
-        Alone { history, threads, parts, folder, _runtime: runtime }
+        SingleMember { history, threads, parts, folder, _runtime: runtime }
     }
 
-    fn new() -> Alone {
-        Alone::start(tempfile::tempdir().unwrap())
+    fn new() -> SingleMember {
+        SingleMember::start(tempfile::tempdir().unwrap())
     }
 
     /// Ends the threads as the core thread does.
@@ -102,10 +102,10 @@ fn segments(count: u32) -> Segments {
 
 #[test]
 fn what_is_stored_is_held_and_is_there_after_a_restart() {
-    let alone = Alone::new();
+    let alone = SingleMember::new();
     (1..=3).for_each(|number| alone.history.store(number, data(number)));
     assert_eq!(alone.held(3), [1, 2, 3]);
-    let alone = Alone::start(alone.stop());
+    let alone = SingleMember::start(alone.stop());
     alone.history.keep(segments(3));
     assert_eq!(alone.held(3), [1, 2, 3]);
     // A replay of the log cuts the same segment again.
@@ -116,12 +116,12 @@ fn what_is_stored_is_held_and_is_there_after_a_restart() {
 
 #[test]
 fn only_what_is_there_and_right_is_held() {
-    let alone = Alone::new();
+    let alone = SingleMember::new();
     (1..=5).for_each(|number| alone.history.store(number, data(number)));
     alone.held(5);
     fs::remove_file(alone.file(2)).unwrap();
     fs::copy(alone.file(1), alone.file(4)).unwrap();
-    let alone = Alone::start(alone.stop());
+    let alone = SingleMember::start(alone.stop());
     alone.history.keep(segments(6));
     assert_eq!(alone.held(3), [1, 3, 5]);
     // The thread answers this store only after it has processed the whole list.
@@ -133,7 +133,7 @@ fn only_what_is_there_and_right_is_held() {
 
 #[test]
 fn a_segment_that_the_disk_does_not_take_is_stored_later() {
-    let alone = Alone::new();
+    let alone = SingleMember::new();
     let unfinished = alone.file(1).with_extension("new");
     fs::create_dir(&unfinished).unwrap();
     alone.history.store(1, data(1));
@@ -146,7 +146,7 @@ fn a_segment_that_the_disk_does_not_take_is_stored_later() {
 
 #[test]
 fn what_nobody_has_can_not_be_read_now() {
-    let alone = Alone::new();
+    let alone = SingleMember::new();
     let missing = segments(1).into_iter().map(|segment| (1, segment)).collect();
     alone.history.read(7, missing);
     assert!(matches!(alone.told()[..], [Input::HistoryRead { ticket: 7, archives: None }]));

@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use coordinator_core::Input;
-use replication::Failure;
+use replication::ReplicaError;
 use scheduler::Segments;
 use tracing::{info, warn};
 
@@ -17,11 +17,11 @@ use super::Parts;
 use crate::history::Expected;
 
 /// The retry pause after a segment could not be stored or fetched.
-const PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Pause between fetches. At half a mebibyte a segment, it leaves most of disk and network to the log.
-const FETCH_PACE: Duration = Duration::from_millis(10);
+const FETCH_INTERVAL: Duration = Duration::from_millis(10);
 /// Pause between the verifications of two segments after a start.
-const VERIFY_PACE: Duration = Duration::from_millis(50);
+const VERIFY_INTERVAL: Duration = Duration::from_millis(50);
 /// Bytes of segments that wait for room on the disk. Further segments are fetched from the others later.
 const WAITING_BYTES: usize = 64 << 20;
 
@@ -94,7 +94,7 @@ impl Thread {
         }
     }
 
-    fn run(mut self, inbox: &Receiver<Message>) -> Result<(), Failure> {
+    fn run(mut self, inbox: &Receiver<Message>) -> Result<(), ReplicaError> {
         loop {
             let next = match self.due_at() {
                 None => inbox.recv().map_err(|_| RecvTimeoutError::Disconnected),
@@ -118,7 +118,7 @@ impl Thread {
         [store, fetch, verify].into_iter().flatten().min()
     }
 
-    fn do_what_is_due(&mut self, now: Instant) -> Result<(), Failure> {
+    fn do_what_is_due(&mut self, now: Instant) -> Result<(), ReplicaError> {
         if now >= self.store_at
             && let Some((number, data)) = self.waiting.pop_front()
         {
@@ -131,13 +131,13 @@ impl Thread {
         if now >= self.verify_at
             && let Some((number, expected)) = self.unverified.pop_first()
         {
-            self.verify_at = now + VERIFY_PACE;
+            self.verify_at = now + VERIFY_INTERVAL;
             self.verify(number, expected);
         }
         Ok(())
     }
 
-    fn take(&mut self, message: Message) -> Result<(), Failure> {
+    fn take(&mut self, message: Message) -> Result<(), ReplicaError> {
         match message {
             Message::Store { number, data } => {
                 self.segments = self.segments.max(number);
@@ -160,7 +160,7 @@ impl Thread {
                 match data {
                     Some(data) => self.store_fetched(number, &data),
                     None => {
-                        self.fetch_at = Instant::now() + PAUSE;
+                        self.fetch_at = Instant::now() + RETRY_DELAY;
                         self.cursor = number.saturating_add(1);
                         Ok(())
                     }
@@ -171,7 +171,7 @@ impl Thread {
     }
 
     /// Stores a segment that was cut here, now or when there is room. After a log replay it may be stored already.
-    fn store(&mut self, number: u32, data: Bytes) -> Result<(), Failure> {
+    fn store(&mut self, number: u32, data: Bytes) -> Result<(), ReplicaError> {
         let expected = Expected::of(&data);
         let here = self.parts.files.has(number, &expected) && self.parts.files.read(number, Some(&expected)).is_ok();
         if here {
@@ -183,7 +183,7 @@ impl Thread {
             Ok(()) => self.stored(number),
             Err(failure) if failure.exit_code() == 1 => {
                 self.in_trouble(number, &failure);
-                self.store_at = Instant::now() + PAUSE;
+                self.store_at = Instant::now() + RETRY_DELAY;
                 self.wait(number, data);
             }
             Err(failure) => return Err(failure),
@@ -203,10 +203,10 @@ impl Thread {
     }
 
     /// Stores a segment fetched from another member. Without room it is fetched again later.
-    fn store_fetched(&mut self, number: u32, data: &Bytes) -> Result<(), Failure> {
+    fn store_fetched(&mut self, number: u32, data: &Bytes) -> Result<(), ReplicaError> {
         match self.parts.files.store(number, data) {
             Ok(()) => {
-                self.fetch_at = Instant::now() + FETCH_PACE;
+                self.fetch_at = Instant::now() + FETCH_INTERVAL;
                 self.stored(number);
                 if self.missing.is_empty() {
                     info!(segments = self.segments, "nothing of the history is missing here any more");
@@ -215,7 +215,7 @@ impl Thread {
             }
             Err(failure) if failure.exit_code() == 1 => {
                 self.in_trouble(number, &failure);
-                self.fetch_at = Instant::now() + PAUSE;
+                self.fetch_at = Instant::now() + RETRY_DELAY;
                 Ok(())
             }
             Err(failure) => Err(failure),
@@ -231,7 +231,7 @@ impl Thread {
     }
 
     /// Logs only the first of a series of write failures, since the write is retried every second.
-    fn in_trouble(&mut self, number: u32, failure: &Failure) {
+    fn in_trouble(&mut self, number: u32, failure: &ReplicaError) {
         if !std::mem::replace(&mut self.troubled, true) {
             warn!(number, %failure, "can't store a segment of the history; it is tried again");
         }

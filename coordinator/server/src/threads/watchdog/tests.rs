@@ -18,22 +18,22 @@ use scheduler::State;
 
 use super::*;
 use crate::{
-    api::calls::{Call, CoreHandle, Delivery, Sink, Unread},
+    api::calls::{AnswerReceiver, Call, CoreHandle, Delivery, Sink},
     threads::{core, history::History, inbox::Inbox},
 };
 
 /// A core that leads, with its watchdog, and the other ends of all that they talk to.
-struct Led {
+struct WatchedLeader {
     core: CoreHandle,
-    duty: Arc<Duty>,
+    duty: Arc<CoreActivity>,
     inbox: Arc<Inbox>,
     replica: queue::Receiver<replica::Message>,
     threads: [JoinHandle<()>; 2],
 }
 
-impl Led {
-    fn start() -> Led {
-        let (inbox, duty) = (Arc::<Inbox>::default(), Arc::<Duty>::default());
+impl WatchedLeader {
+    fn start() -> WatchedLeader {
+        let (inbox, duty) = (Arc::<Inbox>::default(), Arc::<CoreActivity>::default());
         let (to_replica, replica) = replica::channel();
         let (lives, core_lives) = channel();
         let leadership = watch::Sender::new(Leadership { term: 1, leader: Some(1), leading: true });
@@ -72,10 +72,10 @@ impl Led {
         inbox.push(CoreInput::Committed { index: 1, term: 1, data: Bytes::new() });
         let threads = [start(watchdog, core_lives).unwrap(), core::start(parts).unwrap()];
         let core = CoreHandle::new(Arc::clone(&inbox), Arc::clone(&duty));
-        Led { core, duty, inbox, replica, threads }
+        WatchedLeader { core, duty, inbox, replica, threads }
     }
 
-    fn ask(&self, name: &str) -> Result<Unread, Refusal> {
+    fn ask(&self, name: &str) -> Result<AnswerReceiver, Refusal> {
         let (sender, answers) = Call::channel(&Arc::default());
         let caller = Caller { name: name.to_owned(), role: Role::Client.into(), ..Caller::default() };
         let request = Request::ListTasks(ListTasksRequest { job_id: 5, ..ListTasksRequest::default() });
@@ -89,7 +89,7 @@ impl Led {
     }
 }
 
-fn reason(answers: &mut Unread) -> String {
+fn reason(answers: &mut AnswerReceiver) -> String {
     match answers.wait() {
         Some(Delivery::End(Some(refused))) => refused.reason,
         other => panic!("{other:?}"),
@@ -106,7 +106,7 @@ fn eventually(what: &str, is_so: impl Fn() -> bool) {
 
 #[test]
 fn a_call_that_holds_the_core_up_is_refused_from_then_on_and_another_member_is_to_lead() {
-    let led = Led::start();
+    let led = WatchedLeader::start();
     // The core gets stuck on the first call.
     led.duty.board.stuck.store(1, Ordering::Relaxed);
     let mut guilty = led.ask("eve").unwrap();
@@ -129,7 +129,7 @@ fn a_call_that_holds_the_core_up_is_refused_from_then_on_and_another_member_is_t
 
 #[test]
 fn a_core_that_sleeps_or_is_done_soon_is_left_alone() {
-    let led = Led::start();
+    let led = WatchedLeader::start();
     let _answers = led.ask("ann").unwrap();
     eventually("it was looked at", || led.duty.board.round.load(Ordering::Relaxed) > 40);
     assert!(!led.core.is_held_up() && !led.is_handed_on() && led.duty.culprits.told().is_empty());

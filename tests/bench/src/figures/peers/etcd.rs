@@ -10,7 +10,7 @@ use tonic::{Request, Status, client::Grpc};
 
 use super::{Daemon, output};
 use crate::{
-    figures::PATIENCE,
+    figures::TIMEOUT,
     load::{Loaded, connection::Connection},
 };
 
@@ -39,7 +39,7 @@ struct KeyValue {
 
 /// `RangeResponse`, and `PutResponse` with no field of interest.
 #[derive(prost::Message)]
-struct Answer {
+struct EtcdResponse {
     #[prost(int64, tag = "4")]
     count: i64,
 }
@@ -67,7 +67,7 @@ impl Etcd {
         let mut status = Command::new("etcdctl");
         status.args(["endpoint", "status", "--write-out=json", "--endpoints", &PORTS.map(url).join(",")]);
         status.args(["--cacert=ca.pem", "--cert=c1.pem", "--key=c1.key"]).current_dir(authority);
-        let leader = eventually("etcd has a leader", PATIENCE, || {
+        let leader = eventually("etcd has a leader", TIMEOUT, || {
             let members: Vec<Value> = serde_json::from_str(&output(&mut status).ok()?).ok()?;
             members.iter().position(|one| one["Status"]["header"]["member_id"] == one["Status"]["leader"])
         });
@@ -97,7 +97,7 @@ impl Client {
         (answer.count == 1).then_some(()).ok_or_else(|| Status::not_found("etcd lacks a key"))
     }
 
-    async fn call(mut self, method: &'static str, request: KeyValue) -> Result<Answer, Status> {
+    async fn call(mut self, method: &'static str, request: KeyValue) -> Result<EtcdResponse, Status> {
         self.0.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let (path, codec) = (PathAndQuery::from_static(method), tonic_prost::ProstCodec::default());
         Ok(self.0.unary(Request::new(request), path, codec).await?.into_inner())

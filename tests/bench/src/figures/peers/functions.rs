@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, env, path::Path, process::Command};
 use anyhow::Context;
 use serde::Deserialize;
 
-use super::{Ways, output};
+use super::{RatesByMode, output};
 use crate::{
     figure::{Bar, Figure, median},
     figures::shrunk,
@@ -32,7 +32,7 @@ struct Turn {
 pub fn measure() -> anyhow::Result<Vec<Figure>> {
     let python = env::var_os("BENCH_PYTHON").context("BENCH_PYTHON must name a Python with millgrid, Ray and Dask")?;
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../python/bench/turn.py");
-    let mut results = SYSTEMS.map(|system| (system.to_owned(), Ways::default(), Vec::new()));
+    let mut results = SYSTEMS.map(|system| (system.to_owned(), RatesByMode::default(), Vec::new()));
     for _ in 0..shrunk(ROUNDS) {
         for (system, (title, ways, call_ms)) in SYSTEMS.into_iter().zip(&mut results) {
             let printed = output(Command::new(&python).arg(&script).arg(system))?;

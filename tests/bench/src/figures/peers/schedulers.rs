@@ -6,7 +6,7 @@ use e2e::until;
 use tempfile::TempDir;
 
 use super::{Daemon, output};
-use crate::figures::PATIENCE;
+use crate::figures::TIMEOUT;
 
 /// The settings of Slurm's High Throughput Computing guide, without authentication and without delays of the scheduler.
 /// The node claims more CPUs than it has, so that tasks start while others are being cleaned up.
@@ -56,7 +56,7 @@ impl Slurm {
             slurm.daemons.push(Daemon::start(&mut slurm.command(program, arguments), &log)?);
         }
         let state = || output(&mut slurm.command("sinfo", &["--noheader", "--format=%T"]));
-        until("Slurm's node is idle", PATIENCE, || state().is_ok_and(|state| state.trim() == "idle"));
+        until("Slurm's node is idle", TIMEOUT, || state().is_ok_and(|state| state.trim() == "idle"));
         Ok(slurm)
     }
 
@@ -96,7 +96,7 @@ impl HyperQueue {
         {
             let log = hq.folder.path().join(format!("{role}.log"));
             hq.daemons.push(Daemon::start(&mut hq.command(&[role, "start", option]), &log)?);
-            until(&format!("HyperQueue's {role} is up"), PATIENCE, || output(&mut hq.command(check)).is_ok());
+            until(&format!("HyperQueue's {role} is up"), TIMEOUT, || output(&mut hq.command(check)).is_ok());
         }
         Ok(hq)
     }

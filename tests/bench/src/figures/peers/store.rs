@@ -7,7 +7,7 @@ use proto::v1::GetJobRequest;
 use tonic::Status;
 
 use super::{
-    Ways,
+    RatesByMode,
     etcd::{Client, Etcd},
     print_version,
 };
@@ -45,7 +45,7 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
             Etcd::connect(grid, repeat_n(etcd.leader, CLIENTS)).await?,
         ),
     ];
-    let [mut submits, mut puts, mut reads, mut gets] = std::array::from_fn(|_| Ways::default());
+    let [mut submits, mut puts, mut reads, mut gets] = std::array::from_fn(|_| RatesByMode::default());
     let mut acknowledged = Vec::new();
     for (turn, (way, ours, theirs)) in ways.iter().cycle().take(shrunk(ROUNDS) as usize * ways.len()).enumerate() {
         let submit = move |client, number| async move {
@@ -70,7 +70,7 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     ])
 }
 
-async fn window<T: Send + 'static>(rates: &mut Ways, way: &str, callers: Callers<T>) -> anyhow::Result<Vec<T>> {
+async fn window<T: Send + 'static>(rates: &mut RatesByMode, way: &str, callers: Callers<T>) -> anyhow::Result<Vec<T>> {
     callers.rate(WARM_UP).await;
     rates.add(way, callers.rate(WINDOW).await);
     callers.stop().await

@@ -4,7 +4,7 @@ use std::{path::Path, process::Command, time::Instant};
 
 use e2e::Grid;
 
-use super::{Ways, output, print_version, schedulers};
+use super::{RatesByMode, output, print_version, schedulers};
 use crate::{
     figure::{Bar, Figure},
     figures::{
@@ -34,7 +34,7 @@ pub fn measure() -> anyhow::Result<Vec<Figure>> {
     let folder = tempfile::tempdir()?;
     let program = spawn::compile_loop(folder.path())?;
     let (mut ours, mut loops, mut hq) = (Vec::new(), Vec::new(), Vec::new());
-    let (mut parallel, mut slurm) = (Ways::default(), Ways::default());
+    let (mut parallel, mut slurm) = (RatesByMode::default(), RatesByMode::default());
     for _ in 0..shrunk(ROUNDS) {
         loops.push(spawn::bare(&program)?);
         ours.push(spawn::rate(&Grid::start(spawn::options())));

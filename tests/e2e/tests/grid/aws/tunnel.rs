@@ -86,5 +86,5 @@ fn commands_share_one_tunnel_which_outlives_its_coordinator_and_lets_a_colleague
     assert!(contexts.contains("ssm://eu-central-1/lab"), "{contexts}");
 
     fs::remove_dir_all(home.path().join(".local/state/millgrid/tunnels")).unwrap();
-    e2e::until("the tunnel ends its session", crate::SOON, || calls.lock().unwrap().len() == 4);
+    e2e::until("the tunnel ends its session", crate::SHORT_TIMEOUT, || calls.lock().unwrap().len() == 4);
 }

@@ -10,7 +10,7 @@ use std::{
 use e2e::{CommandLine, Grid, Options, Running, bare, text, until};
 
 use super::Needs;
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 const OIDC: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/oidc");
 const BY_BROWSER: &str = "oidc:corp/ada";
@@ -43,7 +43,7 @@ fn the_examples_of_logins_run() {
         if example.contains("revoke") {
             newcomer("millgrid login --token-file token.txt").ok();
             grid.shell(&line).ok();
-            until("the token's holder is refused", SOON, || newcomer("millgrid ls").code == 4);
+            until("the token's holder is refused", SHORT_TIMEOUT, || newcomer("millgrid ls").code == 4);
         } else if example.contains("logout") {
             newcomer("millgrid login --token-file token.txt").ok();
             newcomer(&line).ok();

@@ -2,11 +2,11 @@
 
 use std::fs::File;
 
-use e2e::{Cluster, CommandLine, Grid, Hosting, Options, Running, text, until};
+use e2e::{Cluster, CommandLine, Grid, NetworkMode, Options, Running, text, until};
 use rustix::process::Signal;
 
 use super::Needs;
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 #[test]
 fn the_examples_of_dev_run() {
@@ -22,7 +22,9 @@ fn the_examples_of_dev_run() {
             continue;
         }
         let dev = Running::start(command.stdout(File::create(grid.file("banner")).unwrap()));
-        until("the banner is whole", SOON * 2, || grid.lines("banner").iter().any(|line| line.contains("try:")));
+        until("the banner is whole", SHORT_TIMEOUT * 2, || {
+            grid.lines("banner").iter().any(|line| line.contains("try:"))
+        });
         Running::start(grid.bare_command().args(["run", "--", "true"])).output().ok();
         dev.signal(Signal::INT);
         dev.output().ok();
@@ -34,14 +36,14 @@ fn the_examples_of_dev_run() {
 #[test]
 fn the_examples_of_bootstrap_make_a_grid() {
     for mut example in Needs::NewCoordinators.examples() {
-        let mut grid = Cluster::prepare(Hosting::Loopback);
+        let mut grid = Cluster::prepare(NetworkMode::Loopback);
         for number in 1..=3 {
             let name = format!("c{number}");
             grid.start_one(&name);
             example = example.replace(&format!("https://10.0.{number}.5:7070"), &grid.endpoint(&name));
         }
         // A repeat is safe, and needed until all three listen.
-        until(&example, SOON, || grid.millgrid(example.split(' ').skip(1)).code == 0);
+        until(&example, SHORT_TIMEOUT, || grid.millgrid(example.split(' ').skip(1)).code == 0);
         grid.submit(&["--", "true"]);
     }
 }
@@ -60,7 +62,7 @@ fn the_examples_with_groups_launch_instances() {
         });
         grid.shell(&example).ok();
         grid.submit(&["--", "true"]);
-        until("a machine of a group is ordered", SOON * 2, || {
+        until("a machine of a group is ordered", SHORT_TIMEOUT * 2, || {
             let names_group = |(group, _): (&str, &str)| example.contains(&format!("--group {group}"));
             grid.lines("orders").iter().any(|line| line.split_once(" start ").is_some_and(names_group))
         });

@@ -7,7 +7,7 @@ use proto::v1::{ForkServer, GetJobRequest, JobSpec, SubmitJobRequest};
 
 use super::{limits::cgroups_of, logs, start_waiting, succeeds};
 use crate::{
-    SOON,
+    SHORT_TIMEOUT,
     access::User,
     images::making::{Layout, PROGRAMS},
     transfers::{open_uploads, relay},
@@ -30,15 +30,15 @@ fn a_kill_at_any_stage_leaves_one_end_and_nothing_else() {
     let gate = "until [ -e go -o $MILLGRID_ATTEMPT != 1 ]; do sleep 0.1; done";
     let finish = |id: u64| {
         fs::write(directory(id).join("work/go"), "").unwrap();
-        until("its process has ended", SOON, || processes_of(&directory(id)).is_empty());
+        until("its process has ended", SHORT_TIMEOUT, || processes_of(&directory(id)).is_empty());
     };
     for victim in VICTIMS {
         let held = up.held.load(Relaxed);
         up.holds_completions.store(true, Relaxed);
         let publishes = submit(&[out], "true");
-        until("it publishes its output", SOON, || up.held.load(Relaxed) > held);
+        until("it publishes its output", SHORT_TIMEOUT, || up.held.load(Relaxed) > held);
         let [runs, uploads, reports] = [submit(&[out], gate), submit(&[out], gate), submit(&[], gate)];
-        until("they run", SOON, || {
+        until("they run", SHORT_TIMEOUT, || {
             [runs, uploads, reports].iter().all(|id| directory(*id).join("work/result").exists())
         });
         let keeper = whole(&grid.process("worker-1-keeper"), "pid") as u32;
@@ -47,7 +47,7 @@ fn a_kill_at_any_stage_leaves_one_end_and_nothing_else() {
         grid.put(&format!("in/{runs}"), "input");
         grid.dev("pause", &["s3"]).ok();
         let downloads = submit(&[out, &format!("--in=s3://dev/in/{runs}:input")], "grep input input");
-        until("it fetches its input", SOON, || directory(downloads).exists());
+        until("it fetches its input", SHORT_TIMEOUT, || directory(downloads).exists());
         finish(uploads);
         let leader = grid.leader();
         grid.dev("pause", &[&leader]).ok();
@@ -66,7 +66,7 @@ fn a_kill_at_any_stage_leaves_one_end_and_nothing_else() {
         }
 
         for id in [downloads, runs, uploads, reports, publishes] {
-            assert_eq!(text(&grid.wait_for_end(id, SOON), "state"), "succeeded", "{victim:?}");
+            assert_eq!(text(&grid.wait_for_end(id, SHORT_TIMEOUT), "state"), "succeeded", "{victim:?}");
             let task = grid.task(id);
             let (_, earlier) = task["attempt_list"].as_array().unwrap().split_last().unwrap();
             assert!(earlier.iter().all(|attempt| attempt["cause"] == "worker_lost"), "{victim:?}: {task}");
@@ -103,15 +103,15 @@ fn a_kill_during_a_save_or_a_pull_leaves_half_of_neither() {
         let layer = layout.layer(&format!("{PROGRAMS}; echo {round} > round"));
         layout.image(&[&layer], serde_json::json!({}));
         let saves = submit(&["--checkpoint", "ckpt:1s", "--requeue-exit", "85"], script);
-        until("the first checkpoint is stored", SOON, || has_checkpoint(saves));
+        until("the first checkpoint is stored", SHORT_TIMEOUT, || has_checkpoint(saves));
         let (keeper, held) = (whole(&grid.process("worker-1-keeper"), "pid") as u32, up.held.load(Relaxed));
 
         up.holds_words.lock().unwrap().push(text(&layer, "digest").replace("sha256:", ""));
         let pulls = submit(&["--image", &format!("s3://dev/tool{round}:v1")], "cat /round");
-        until("the layer is being pulled", SOON, || up.held.load(Relaxed) > held && has_draft());
+        until("the layer is being pulled", SHORT_TIMEOUT, || up.held.load(Relaxed) > held && has_draft());
         up.holds_completions.store(true, Relaxed);
         fs::write(state.join(format!("tasks/{saves}.0.1/work/go")), "").unwrap();
-        until("the second checkpoint is being saved", SOON, || up.held.load(Relaxed) > held + 1);
+        until("the second checkpoint is being saved", SHORT_TIMEOUT, || up.held.load(Relaxed) > held + 1);
         grid.dev("kill", victim).ok();
         up.holds_completions.store(false, Relaxed);
         up.holds_words.lock().unwrap().clear();
@@ -120,14 +120,19 @@ fn a_kill_during_a_save_or_a_pull_leaves_half_of_neither() {
         }
 
         let [restored, pulled] = [saves, pulls].map(|id| {
-            assert_eq!(text(&grid.wait_for_end(id, SOON), "state"), "succeeded", "{victim:?}: {}", grid.task(id));
+            assert_eq!(
+                text(&grid.wait_for_end(id, SHORT_TIMEOUT), "state"),
+                "succeeded",
+                "{victim:?}: {}",
+                grid.task(id)
+            );
             grid.logs(id)
         });
         assert_eq!(pulled, format!("{round}\n"));
         // A keeper that lives has the next agent repeat the save.
         let may_fall_back = !victim.contains(&"--agent-only");
         assert!(restored == "9000001\n" || (may_fall_back && restored == "1\n"), "{victim:?}: {restored}");
-        until("checkpoints and drafts are deleted", SOON, || !has_checkpoint(saves) && !has_draft());
+        until("checkpoints and drafts are deleted", SHORT_TIMEOUT, || !has_checkpoint(saves) && !has_draft());
         check_nothing_is_left(&grid, keeper, victim);
     }
 }
@@ -140,7 +145,7 @@ fn a_kill_during_a_restore_or_a_streamed_upload_loses_no_byte_and_leaves_no_uplo
         let held = up.held.load(Relaxed);
         up.holds_words.lock().unwrap().push(request.to_owned());
         let id = grid.submit_shell(&[&["--cpus", "0.5", "--mem", "64M"], options].concat(), script);
-        until(&format!("`{request}` is held"), SOON, || up.held.load(Relaxed) > held);
+        until(&format!("`{request}` is held"), SHORT_TIMEOUT, || up.held.load(Relaxed) > held);
         id
     };
     for victim in VICTIMS {
@@ -158,18 +163,18 @@ fn a_kill_during_a_restore_or_a_streamed_upload_loses_no_byte_and_leaves_no_uplo
         }
         let keeper_lives = victim.contains(&"--agent-only");
         if keeper_lives {
-            until("the next agent streams too", SOON, || open_uploads(&grid) >= 2);
+            until("the next agent streams too", SHORT_TIMEOUT, || open_uploads(&grid) >= 2);
             fs::write(grid.state().join(format!("worker-1/tasks/{streams}.0.1/work/go")), "").unwrap();
         }
 
-        grid.succeeds(restores, SOON);
+        grid.succeeds(restores, SHORT_TIMEOUT);
         assert_eq!(grid.logs(restores), "saved\n", "{victim:?}");
-        grid.succeeds(streams, SOON);
+        grid.succeeds(streams, SHORT_TIMEOUT);
         let attempt = whole(&grid.task(streams), "attempt");
         assert_eq!(attempt == 1, keeper_lives, "{victim:?}");
         let written = format!("{}{attempt}\n", "\0".repeat(8 << 20));
         assert!(grid.get(&format!("out/{streams}/big")) == Some(written), "{victim:?}");
-        until("no upload is left", SOON, || open_uploads(&grid) == 0);
+        until("no upload is left", SHORT_TIMEOUT, || open_uploads(&grid) == 0);
         check_nothing_is_left(&grid, keeper, victim);
     }
 }
@@ -191,14 +196,14 @@ fn a_fork_server_and_its_task_survive_their_agent_and_not_their_keeper() {
     let spec = Some(Box::new(JobSpec { fork_server, hold: false, ..*held.spec.unwrap() }));
 
     for victim in VICTIMS {
-        let id = eventually("a task comes from the server", SOON, || {
+        let id = eventually("a task comes from the server", SHORT_TIMEOUT, || {
             let request = SubmitJobRequest { spec: spec.clone(), ..SubmitJobRequest::default() };
             let id = runtime.block_on(client.jobs().submit(request)).unwrap().id;
             let is_forked = || directory(id).join("work/forked").exists();
-            until("it waits or has succeeded", SOON, || is_forked() || grid.job(id)["state"] == "succeeded");
+            until("it waits or has succeeded", SHORT_TIMEOUT, || is_forked() || grid.job(id)["state"] == "succeeded");
             is_forked().then_some(id)
         });
-        until("its start is known", SOON, || text(&grid.task(id), "state") == "running");
+        until("its start is known", SHORT_TIMEOUT, || text(&grid.task(id), "state") == "running");
         let keeper = whole(&grid.process("worker-1-keeper"), "pid") as u32;
         grid.dev("kill", victim).ok();
         if victim[0] == "worker-1" {
@@ -207,10 +212,12 @@ fn a_fork_server_and_its_task_survive_their_agent_and_not_their_keeper() {
         if victim.contains(&"--agent-only") {
             // The server stays for the next round, whose check covers this one.
             fs::write(directory(id).join("work/go"), "").unwrap();
-            grid.succeeds(id, SOON);
-            until("its daemon is gone", SOON, || processes_of(&grid.state().join("worker-1/tasks")).is_empty());
+            grid.succeeds(id, SHORT_TIMEOUT);
+            until("its daemon is gone", SHORT_TIMEOUT, || {
+                processes_of(&grid.state().join("worker-1/tasks")).is_empty()
+            });
         } else {
-            assert_eq!(text(&grid.wait_for_end(id, SOON), "state"), "failed", "{victim:?}");
+            assert_eq!(text(&grid.wait_for_end(id, SHORT_TIMEOUT), "state"), "failed", "{victim:?}");
             check_nothing_is_left(&grid, keeper, victim);
         }
     }
@@ -219,7 +226,7 @@ fn a_fork_server_and_its_task_survive_their_agent_and_not_their_keeper() {
 #[track_caller]
 fn check_nothing_is_left(grid: &Test, keeper: u32, victim: &[&str]) {
     let state = grid.state().join("worker-1");
-    until(&format!("nothing is left after {victim:?}"), SOON, || {
+    until(&format!("nothing is left after {victim:?}"), SHORT_TIMEOUT, || {
         // Empty folders and logs wait for later tasks, under no attempt's name.
         let mut folders = fs::read_dir(state.join("tasks")).unwrap().flatten();
         if !folders.all(|folder| folder.file_name().to_string_lossy().starts_with("spare-")) {
@@ -244,7 +251,7 @@ fn a_worker_is_upgraded_in_place_and_its_task_goes_on() {
     let (user, keeper) = (logs(&grid, id), machine.keeper_pid());
     for _ in 0..2 {
         let program = machine.upgrade();
-        until("the keeper runs the new program", SOON, || {
+        until("the keeper runs the new program", SHORT_TIMEOUT, || {
             fs::read_link(format!("/proc/{keeper}/exe")).is_ok_and(|path| path == program)
         });
         let beside = grid.millgrid(["task", "exec", &id.to_string(), "--", "sh", "-c", "id -u; cat /tmp/f secret"]);
@@ -262,7 +269,7 @@ fn a_kill_leaves_neither_a_scratch_directory_nor_the_daemon_of_a_guest() {
     for victim in VICTIMS {
         let options = ["--scratch", "1G", "--mem", "64M", "--at-most-once"];
         let (id, directory) = start_waiting(&grid, &options, "echo x > $MILLGRID_SCRATCH/f; echo x > $HOME/f", &state);
-        until("its start is known", SOON, || text(&grid.task(id), "state") == "running");
+        until("its start is known", SHORT_TIMEOUT, || text(&grid.task(id), "state") == "running");
         let daemon = "setsid -w sh -c 'sleep 100 &' < /dev/null > /dev/null 2>&1";
         grid.millgrid(["task", "exec", &id.to_string(), "--", "sh", "-c", daemon]).ok();
         let keeper = whole(&grid.process("worker-1-keeper"), "pid") as u32;
@@ -270,14 +277,16 @@ fn a_kill_leaves_neither_a_scratch_directory_nor_the_daemon_of_a_guest() {
         let keeper_lives = victim.contains(&"--agent-only");
         if keeper_lives {
             fs::write(directory.join("work/go"), "").unwrap();
-            until("it ends without an agent", SOON, || processes_of(&directory).is_empty());
+            until("it ends without an agent", SHORT_TIMEOUT, || processes_of(&directory).is_empty());
         }
         if victim[0] == "worker-1" {
             grid.dev("restart", &["worker-1"]).ok();
         }
-        let job = grid.wait_for_end(id, SOON);
+        let job = grid.wait_for_end(id, SHORT_TIMEOUT);
         assert_eq!(text(&job, "state"), if keeper_lives { "succeeded" } else { "failed" }, "{victim:?}");
-        until("its scratch directory is gone", SOON, || fs::read_dir(state.join("scratch")).unwrap().next().is_none());
+        until("its scratch directory is gone", SHORT_TIMEOUT, || {
+            fs::read_dir(state.join("scratch")).unwrap().next().is_none()
+        });
         check_nothing_is_left(&grid, keeper, victim);
     }
 }

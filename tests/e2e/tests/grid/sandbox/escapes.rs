@@ -15,7 +15,7 @@ use e2e::{CommandLine, Grid, Machine, Options, skip, text};
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 
 use super::{pid_in, start_waiting, succeeds};
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 #[track_caller]
 fn shell(script: &str) {
@@ -71,7 +71,11 @@ fn try_to_get_out() {
     let options = [&here[..], &["--out", "res/*=s3://dev/stolen/"]].concat();
     for link in [format!("mkdir res; ln -s {} res", key.display()), format!("ln -s {}/ca res", grid.state().display())]
     {
-        assert_eq!(text(&grid.wait_for_end(grid.submit_shell(&options, &link), SOON), "state"), "failed", "{link}");
+        assert_eq!(
+            text(&grid.wait_for_end(grid.submit_shell(&options, &link), SHORT_TIMEOUT), "state"),
+            "failed",
+            "{link}"
+        );
         assert_eq!(grid.get("stolen/closed.key"), None);
     }
 

@@ -6,7 +6,7 @@ use e2e::{CommandLine, Grid, Machine, Options, Test, processes_of, text, until, 
 use serde_json::Value;
 
 use super::{logs, start_waiting, succeeds};
-use crate::SOON;
+use crate::SHORT_TIMEOUT;
 
 const HERE: [&str; 2] = ["--constraint", "machine=small"];
 
@@ -14,7 +14,7 @@ const HERE: [&str; 2] = ["--constraint", "machine=small"];
 #[track_caller]
 fn end(grid: &Test, options: &[&str], script: &str) -> (Value, String) {
     let id = grid.submit_shell(&[&HERE, options].concat(), script);
-    grid.wait_for_end(id, SOON);
+    grid.wait_for_end(id, SHORT_TIMEOUT);
     (grid.task(id), grid.millgrid(["wait", &id.to_string()]).stderr + &logs(grid, id))
 }
 
@@ -88,7 +88,7 @@ fn ten_gigabytes_of_log_and_a_task_that_ignores_sigterm_are_cut_short() {
         (&["--time", "1s", "--grace", "1s"], "trap '' TERM; (setsid sleep 100 &); sleep 100", 124, "time_limit"),
     ] {
         let id = grid.submit_shell(&[&HERE, options].concat(), script);
-        grid.wait_for_end(id, SOON);
+        grid.wait_for_end(id, SHORT_TIMEOUT);
         grid.millgrid(["wait", &id.to_string()]).exits(code).complains(&[explanation]);
         assert_eq!(processes_of(&machine.state().join(format!("tasks/{id}.0.1"))), [""; 0]);
     }
@@ -120,13 +120,13 @@ fn a_task_survives_its_agent_and_nothing_survives_its_keeper() {
         let guardian = if with_guardian { format!("$(cut -d ' ' -f 4 /proc/{keeper}/stat)") } else { String::new() };
         let kill = format!("kill -STOP {keeper}; kill -9 {guardian} {keeper}");
         assert!(Command::new("sh").args(["-c", &kill]).status().unwrap().success());
-        grid.wait_for_end(id, SOON);
+        grid.wait_for_end(id, SHORT_TIMEOUT);
         assert_eq!(text(&grid.task(id), "cause"), "worker_lost");
-        until("its processes are gone", SOON, || {
+        until("its processes are gone", SHORT_TIMEOUT, || {
             processes_of(&directory).is_empty() && !of_keeper().any(|line| before.contains(&line))
         });
-        until("its files are gone", SOON, || !directory.join("work/secret").exists());
-        until("its cgroups are gone", SOON, || cgroups_of(keeper).is_empty());
+        until("its files are gone", SHORT_TIMEOUT, || !directory.join("work/secret").exists());
+        until("its cgroups are gone", SHORT_TIMEOUT, || cgroups_of(keeper).is_empty());
     }
 }
 
@@ -144,7 +144,7 @@ fn a_task_that_takes_all_inodes_or_fails_at_once_on_the_disk_it_filled_is_to_bla
         let (task, said) = end(&grid, &[], script);
         assert!(text(&task, "cause") != "worker_lost" && said.contains(explanation), "{script}: {task} {said:.500}");
         let work = machine.state().join(format!("tasks/{}.0.{}/work", task["job_id"], task["attempt"]));
-        until("its files are gone", SOON, || fs::read_dir(&work).into_iter().flatten().next().is_none());
+        until("its files are gone", SHORT_TIMEOUT, || fs::read_dir(&work).into_iter().flatten().next().is_none());
     }
     fs::write(directory.join("work/go"), "").unwrap();
     succeeds(&grid, neighbour);

@@ -14,7 +14,7 @@ use proto::v1::{
 use tokio::time::{Instant, sleep, timeout};
 
 /// The time within which a submit must be answered, even during an attack.
-const AT_ONCE: Duration = Duration::from_secs(1);
+const MAX_SUBMIT_LATENCY: Duration = Duration::from_secs(1);
 /// The text that the victim's task prints before it waits.
 const WORDS: &str = "for ada alone";
 
@@ -79,9 +79,9 @@ impl Victim {
     /// Fails if the attack has affected the victim.
     pub async fn check(&self, attack: &str) {
         let begun = Instant::now();
-        let job = timeout(10 * AT_ONCE, submit(&self.grid, "true")).await;
+        let job = timeout(10 * MAX_SUBMIT_LATENCY, submit(&self.grid, "true")).await;
         let took = begun.elapsed();
-        assert!(job.is_ok() && took < AT_ONCE, "after `{attack}` a submit took {took:?}");
+        assert!(job.is_ok() && took < MAX_SUBMIT_LATENCY, "after `{attack}` a submit took {took:?}");
         assert!(self.runs().await, "after `{attack}` her task doesn't run any more");
         let explain = ExplainJobRequest { job_id: self.job, ..ExplainJobRequest::default() };
         self.grid.jobs().explain(explain).await.unwrap();

@@ -37,26 +37,26 @@ pub struct Process {
     stdout: AsyncFd<OwnedFd>,
     /// Standard error; none with a terminal.
     stderr: Option<AsyncFd<OwnedFd>>,
-    reading: Mutex<Reading>,
+    reading: Mutex<ReadState>,
     writing: Mutex<Writing>,
-    signalled: Mutex<Latest>,
+    signalled: Mutex<LatestStep>,
 }
 
 #[derive(Default)]
-struct Reading {
-    latest: Latest,
+struct ReadState {
+    latest: LatestStep,
     exit: Option<ExecExit>,
     bytes_since_exit: usize,
 }
 
 struct Writing {
-    latest: Latest,
+    latest: LatestStep,
     stdin: Option<AsyncFd<OwnedFd>>,
 }
 
 /// The latest of numbered steps, with its answer.
 #[derive(Default)]
-struct Latest {
+struct LatestStep {
     number: u64,
     answer: ExecTaskResponse,
 }
@@ -74,7 +74,7 @@ impl Process {
             stderr: stderr.map(register).transpose()?,
             reading: Mutex::default(),
             signalled: Mutex::default(),
-            writing: Mutex::new(Writing { latest: Latest::default(), stdin: Some(register(stdin)?) }),
+            writing: Mutex::new(Writing { latest: LatestStep::default(), stdin: Some(register(stdin)?) }),
         })
     }
 
@@ -97,7 +97,8 @@ impl Process {
                 continue;
             }
             let exit = reading.exit.clone().filter(|_| length == 0 || reading.bytes_since_exit > LAST_BYTES);
-            reading.latest = Latest { number, answer: ExecTaskResponse { stdout, stderr, exit, ..Default::default() } };
+            reading.latest =
+                LatestStep { number, answer: ExecTaskResponse { stdout, stderr, exit, ..Default::default() } };
         }
         Ok(reading.latest.answer.clone())
     }
@@ -112,7 +113,7 @@ impl Process {
                 _ => 0,
             };
             writing.stdin.take_if(|_| written == 0);
-            writing.latest = Latest { number, answer: ExecTaskResponse { written, ..Default::default() } };
+            writing.latest = LatestStep { number, answer: ExecTaskResponse { written, ..Default::default() } };
         }
         Ok(writing.latest.answer.clone())
     }
@@ -141,7 +142,7 @@ impl Process {
     }
 }
 
-impl Latest {
+impl LatestStep {
     /// True for the next number, false for a repeat, an error for any other.
     fn is_followed_by(&self, number: u64) -> io::Result<bool> {
         match number.checked_sub(self.number) {

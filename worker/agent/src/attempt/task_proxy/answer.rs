@@ -16,7 +16,7 @@ use tonic::{Code, Status, body::Body, codegen::http::HeaderMap};
 
 use super::{refused, task_is_over};
 
-struct Answer {
+struct AnswerBody {
     inner: Body,
     over: Pin<Box<dyn Future<Output = ()> + Send>>,
     ended: bool,
@@ -29,10 +29,10 @@ pub fn until(inner: Body, mut over: watch::Receiver<()>, open: Arc<()>) -> Body 
         // Nothing is ever sent: this returns when the sender is dropped.
         let _ = over.changed().await;
     });
-    Body::new(Answer { inner, over, ended: false, _open: open })
+    Body::new(AnswerBody { inner, over, ended: false, _open: open })
 }
 
-impl http_body::Body for Answer {
+impl http_body::Body for AnswerBody {
     type Data = Bytes;
     type Error = Infallible;
 

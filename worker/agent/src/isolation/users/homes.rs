@@ -15,7 +15,7 @@ use super::{HOMES, Users};
 /// The least time between two looks at the disk.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// After a walk through the homes, the next one waits this many times as long as the walk took.
-const PACE: u32 = 20;
+const WALK_PAUSE_FACTOR: u32 = 20;
 
 /// The home of an owner's user.
 pub fn of(state_dir: &Path, user: u32) -> PathBuf {
@@ -31,7 +31,7 @@ pub fn watch(state_dir: &Path, tell: impl Fn(u32) + Send + 'static) -> io::Resul
             if let Some(user) = worker_keeper::folder_to_evict(&homes).and_then(|home| user_of(&home)) {
                 tell(user);
             }
-            thread::sleep(INTERVAL.max(start.elapsed() * PACE));
+            thread::sleep(INTERVAL.max(start.elapsed() * WALK_PAUSE_FACTOR));
         }
     })?;
     Ok(())

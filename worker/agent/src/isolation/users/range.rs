@@ -6,7 +6,7 @@ use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 
 /// The smallest range; with fewer ids they would be reused too soon.
-const LEAST: u32 = 1_000;
+const MIN_IDS: u32 = 1_000;
 /// The highest id, since some programs treat user ids as signed.
 const HIGHEST: u32 = i32::MAX as u32;
 
@@ -40,9 +40,11 @@ impl TaskUsers {
             None => Range::OURS.check().map(|()| Self::Own(None)),
             Some(text) => {
                 let range = Range::parse(text).filter(|range| range.first > 0 && range.last <= HIGHEST);
-                let range = range.filter(|range| range.first <= range.last && range.count() >= LEAST);
+                let range = range.filter(|range| range.first <= range.last && range.count() >= MIN_IDS);
                 let range = range.ok_or_else(|| {
-                    format!("`{text}` is not a range of at least {LEAST} users; write e.g. `200000-265535`, or `none`")
+                    format!(
+                        "`{text}` is not a range of at least {MIN_IDS} users; write e.g. `200000-265535`, or `none`"
+                    )
                 })?;
                 range.check().map(|()| Self::Own(Some(range)))
             }

@@ -11,16 +11,16 @@ use super::{
     events::{Event, Events},
 };
 
-/// Output is gathered for so long before a call, and a failed call waits so long at first.
-const PAUSE: Duration = Duration::from_millis(500);
+/// The time for which output is gathered before a call, and the first delay after a failed call.
+const BATCH_DELAY: Duration = Duration::from_millis(500);
 /// With doubling pauses, a batch is given up after two minutes.
-const TRIES: u32 = 8;
-const PATIENCE: Duration = Duration::from_secs(15);
+const MAX_TRIES: u32 = 8;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Sends until the queue is closed.
 pub async fn run(group: String, worker: String, mut queue: mpsc::UnboundedReceiver<Queued>) {
     // Failed calls are repeated below, so the SDK doesn't repeat them.
-    let access = Access { attempts: 1, attempt_timeout: Some(PATIENCE), ..Access::default() };
+    let access = Access { attempts: 1, attempt_timeout: Some(REQUEST_TIMEOUT), ..Access::default() };
     let client = Client::new(&millgrid_aws::load(access).await);
     // CloudWatch allows any other character in a stream's name.
     let name = worker.replace([':', '*'], "_");
@@ -29,7 +29,7 @@ pub async fn run(group: String, worker: String, mut queue: mpsc::UnboundedReceiv
         if events.is_empty() {
             let Some((piece, _room)) = queue.recv().await else { return };
             events.add(&piece);
-            sleep(PAUSE).await;
+            sleep(BATCH_DELAY).await;
         }
         while !events.fill_a_batch()
             && let Ok((piece, _room)) = queue.try_recv()
@@ -37,7 +37,7 @@ pub async fn run(group: String, worker: String, mut queue: mpsc::UnboundedReceiv
             events.add(&piece);
         }
         let batch = events.batch();
-        for number in 0..TRIES {
+        for number in 0..MAX_TRIES {
             let Err(trouble) = stream.put(&batch).await else { break };
             if number == 0 {
                 tracing::warn!(
@@ -45,7 +45,7 @@ pub async fn run(group: String, worker: String, mut queue: mpsc::UnboundedReceiv
                     "can't send to CloudWatch Logs, retrying for two minutes: {trouble}"
                 );
             }
-            sleep(PAUSE * (1 << number)).await;
+            sleep(BATCH_DELAY * (1 << number)).await;
         }
     }
 }

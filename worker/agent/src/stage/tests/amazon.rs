@@ -13,13 +13,13 @@ use super::*;
 use crate::outage::Limit;
 
 /// A stage, a task's directory, and the heads of all requests.
-struct Amazon {
+struct MockAws {
     root: tempfile::TempDir,
     stage: Stage,
     requests: Arc<Mutex<Vec<String>>>,
 }
 
-impl Amazon {
+impl MockAws {
     /// `answer` gets a request's head, and returns `STATUS|HEADER|...|BODY`. The bucket `paid` is opted into.
     async fn start(answer: impl Fn(&str) -> String + Send + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -106,26 +106,27 @@ async fn a_bucket_in_another_region_is_found_once() {
             true => bucket(request),
             false => redirect(request),
         };
-        let amazon = Amazon::start(answer).await;
+        let amazon = MockAws::start(answer).await;
         assert_eq!(amazon.bring("s3://far/").await.unwrap(), "data");
         amazon.take_requests();
         write(amazon.root.path().join("task/x"), "data");
         let outputs =
             [ResolvedOutput { glob: "x".into(), prefix: "s3://far/".into(), optional: false, current_staging: true }];
         let (task, labels) = (amazon.root.path().join("task"), labels(1));
-        let manifest = amazon.stage.stage_out(&task, 0, &outputs, Earlier::default(), &labels, PREFIX).await.unwrap();
+        let manifest =
+            amazon.stage.stage_out(&task, 0, &outputs, EarlierUploads::default(), &labels, PREFIX).await.unwrap();
         assert_eq!(amazon.stage.publish(&manifest, &labels, PREFIX).await.unwrap(), ["e"]);
         assert_eq!(amazon.take_requests().len(), 3, "the region is remembered");
 
-        let amazon = Amazon::start(answer).await;
+        let amazon = MockAws::start(answer).await;
         amazon.stage.put_object("s3://far/checkpoint", "data".into()).await.unwrap();
-        Amazon::start(answer).await.stage.read_object("s3://far/x", PREFIX).await.unwrap();
+        MockAws::start(answer).await.stage.read_object("s3://far/x", PREFIX).await.unwrap();
     }
 }
 
 #[tokio::test]
 async fn a_public_bucket_is_read_unsigned_but_never_written_so() {
-    let mut amazon = Amazon::start(|request| if is_signed(request) { denied() } else { bucket(request) }).await;
+    let mut amazon = MockAws::start(|request| if is_signed(request) { denied() } else { bucket(request) }).await;
     assert_eq!(amazon.bring("s3://open/x").await.unwrap(), "data");
     amazon.take_requests();
     assert_eq!(amazon.bring("s3://open/").await.unwrap(), "data");
@@ -144,7 +145,7 @@ async fn a_public_bucket_is_read_unsigned_but_never_written_so() {
 #[tokio::test]
 async fn only_the_buckets_that_the_operator_names_are_paid_for() {
     let pays = |request: &str| request.contains("\nx-amz-request-payer: requester") && is_signed(request);
-    let amazon = Amazon::start(move |request| if pays(request) { bucket(request) } else { denied() }).await;
+    let amazon = MockAws::start(move |request| if pays(request) { bucket(request) } else { denied() }).await;
     assert_eq!(amazon.bring("s3://paid/").await.unwrap(), "data");
     amazon.stage.put_object("s3://paid/x", Bytes::new()).await.unwrap();
     let failure = amazon.bring("s3://costly/x").await.unwrap_err();
@@ -171,7 +172,7 @@ async fn a_refusal_names_its_reason() {
             _ if head_succeeds && request.starts_with("HEAD") => bucket(request),
             _ => refusal.clone(),
         };
-        let failure = Amazon::start(answer).await.bring("s3://b/x").await.unwrap_err();
+        let failure = MockAws::start(answer).await.bring("s3://b/x").await.unwrap_err();
         assert!(!failure.retryable && failure.detail.starts_with(&format!("s3://b/x: {expected}")), "{failure}");
     }
 }
@@ -186,7 +187,7 @@ async fn a_refusal_that_can_pass_is_waited_for() {
     ] {
         let left = Arc::new(AtomicUsize::new(usize::MAX));
         let refusals = Arc::clone(&left);
-        let amazon = Amazon::start(move |request| match request {
+        let amazon = MockAws::start(move |request| match request {
             _ if !is_signed(request) => denied(),
             _ if is_restored && request.starts_with("HEAD") => {
                 "200|etag: e|x-amz-restore: ongoing-request=\"true\"|data".to_owned()
@@ -208,7 +209,7 @@ async fn a_refusal_that_can_pass_is_waited_for() {
 #[tokio::test]
 async fn a_missing_key_may_be_answered_with_403() {
     let is_list = |request: &str| request.contains("list-type=2");
-    let amazon = Amazon::start(move |request| if is_list(request) { bucket(request) } else { denied() }).await;
+    let amazon = MockAws::start(move |request| if is_list(request) { bucket(request) } else { denied() }).await;
     assert_eq!(amazon.bring("s3://b/gone").await.unwrap_err().detail, "s3://b/gone: no such key");
     assert!(amazon.bring("s3://b/x").await.unwrap_err().detail.starts_with("s3://b/x: access denied"));
     assert_eq!(amazon.stage.recall(&[7; 32], &[], &labels(1), PREFIX).await, Ok(None));
@@ -230,7 +231,7 @@ async fn a_completed_output_becomes_the_current_version() {
         (earlier, false, None),
     ] {
         let (copies, case) = (AtomicUsize::new(0), current.clone());
-        let amazon = Amazon::start(move |request| {
+        let amazon = MockAws::start(move |request| {
             let version = |id: &str| bucket(request).replacen('|', &format!("|x-amz-version-id: {id}|"), 1);
             match request.lines().next().unwrap() {
                 line if line.starts_with("POST") && line.contains("uploadId=old") => version("first"),
@@ -259,7 +260,7 @@ async fn a_completed_output_becomes_the_current_version() {
 
 #[tokio::test]
 async fn a_denied_cleanup_is_logged_and_fails_nothing() {
-    let amazon = Amazon::start(|_| denied()).await;
+    let amazon = MockAws::start(|_| denied()).await;
     amazon.stage.abort_left("s3://b/out/", |_, _| true).await;
     assert_eq!(*amazon.stage.inner.uncleaned.lock().unwrap(), BTreeSet::from(["b".to_owned()]));
 }

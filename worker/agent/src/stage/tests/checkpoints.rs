@@ -4,13 +4,18 @@ use rustix::fs::{CWD, FileType, Mode, mknodat};
 
 use super::*;
 use crate::{
-    session::session_record::Grounds,
+    session::session_record::SessionRecord,
     stage::checkpoint::{Checkpoints, Folder},
 };
 
 impl Grid {
     fn checkpoints(&self, attempt: u32) -> Checkpoints {
-        let grounds = Grounds { session: 1, cluster_id: "c".into(), grid_prefix: PREFIX.into(), ..Grounds::default() };
+        let grounds = SessionRecord {
+            session: 1,
+            cluster_id: "c".into(),
+            grid_prefix: PREFIX.into(),
+            ..SessionRecord::default()
+        };
         self.stage.checkpoints(&grounds, worker_core::Key { job: 7, ordinal: 3, attempt })
     }
 

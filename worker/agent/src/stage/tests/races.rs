@@ -7,7 +7,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use super::*;
 
 /// Tries that must have succeeded, and as many that must have been refused, before an attack counts as withstood.
-const TRIES: usize = 100;
+const MIN_TRIES: usize = 100;
 
 /// Has `stage` try again and again, with the task's directory, while `name` in it is swapped with a link to its twin outside.
 /// `stage` returns what it has read, or `None` when it has refused.
@@ -21,7 +21,7 @@ fn attack(name: &str, stage: impl Fn(&Path) -> Option<Vec<u8>> + Sync) {
     thread::scope(|scope| {
         let victim = scope.spawn(|| {
             let (mut outcomes, began) = ([0, 0], Instant::now());
-            while outcomes.iter().any(|count| *count < TRIES) {
+            while outcomes.iter().any(|count| *count < MIN_TRIES) {
                 let read = stage(&task);
                 outcomes[usize::from(read.is_some())] += 1;
                 assert!(!String::from_utf8_lossy(&read.unwrap_or_default()).contains("SECRET"), "{name}");

@@ -17,7 +17,7 @@ use crate::{
     protocol::SavedCell,
     signals,
     spawn::Stack,
-    upgrade::{Inherited, Passed},
+    upgrade::{Inherited, InheritedDescriptors},
 };
 
 impl Sandbox {
@@ -26,7 +26,7 @@ impl Sandbox {
         self.init.pid
     }
 
-    pub fn save(&self, passed: &mut Passed) -> SavedCell {
+    pub fn save(&self, passed: &mut InheritedDescriptors) -> SavedCell {
         SavedCell {
             sandbox: Some(self.sandbox.clone()),
             of_server: self.tenant == Tenant::Server,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::v1::Role;
 
-use super::{AwsRole, Proven, Refused, Settings, Unusable, refused, service::Caller};
+use super::{AwsRole, ProofError, Proven, Settings, SettingsError, refused, service::Caller};
 
 /// Roles and accounts that are let in.
 #[derive(Clone)]
@@ -17,16 +17,16 @@ pub struct Callers {
 
 impl Callers {
     /// Reads `settings`, none of which may be ambiguous.
-    pub fn new(settings: &Settings) -> Result<Self, Unusable> {
+    pub fn new(settings: &Settings) -> Result<Self, SettingsError> {
         let mut workers = BTreeMap::new();
         for role in &settings.roles {
-            let (account, name) = role_of(&role.arn).ok_or_else(|| Unusable::Role(role.arn.clone()))?;
+            let (account, name) = role_of(&role.arn).ok_or_else(|| SettingsError::Role(role.arn.clone()))?;
             if workers.insert(key(account, name), role.clone()).is_some() {
-                return Err(Unusable::SameRole(role.arn.clone()));
+                return Err(SettingsError::SameRole(role.arn.clone()));
             }
         }
         if let Some(account) = settings.accounts.iter().find(|account| !is_account(account)) {
-            return Err(Unusable::Account(account.clone()));
+            return Err(SettingsError::Account(account.clone()));
         }
         Ok(Self { workers, accounts: settings.accounts.iter().cloned().collect() })
     }
@@ -44,12 +44,12 @@ impl Callers {
 
     /// Whether the caller is an instance whose role is not among those of workers.
     pub fn is_unknown_instance(&self, caller: &Caller) -> bool {
-        let Some(Somebody::Role { name, session }) = parse(caller) else { return false };
+        let Some(Principal::Role { name, session }) = parse(caller) else { return false };
         is_instance(session) && !self.workers.contains_key(&key(&caller.account, name))
     }
 
     /// The grid's identity for `caller`, if its role or account is admitted.
-    pub fn find(&self, caller: &Caller) -> Result<Proven, Refused> {
+    pub fn find(&self, caller: &Caller) -> Result<Proven, ProofError> {
         let account = &caller.account;
         let somebody = parse(caller).ok_or_else(|| {
             refused(
@@ -57,7 +57,7 @@ impl Callers {
                 "use the credentials of a role; root and federated credentials aren't accepted",
             )
         })?;
-        if let Somebody::Role { name, session } = somebody
+        if let Principal::Role { name, session } = somebody
             && let Some(role) = self.workers.get(&key(account, name))
         {
             if !is_instance(session) {
@@ -76,21 +76,21 @@ impl Callers {
             ));
         }
         let name = match somebody {
-            Somebody::Role { name, .. } => format!("aws:{account}/{name}"),
-            Somebody::User { name } => format!("aws:{account}/user/{name}"),
+            Principal::Role { name, .. } => format!("aws:{account}/{name}"),
+            Principal::User { name } => format!("aws:{account}/user/{name}"),
         };
         Ok(Proven { role: Role::Client, name, groups: Vec::new(), pool: String::new(), labels: BTreeMap::new() })
     }
 }
 
 #[derive(Clone, Copy)]
-enum Somebody<'a> {
+enum Principal<'a> {
     Role { name: &'a str, session: &'a str },
     User { name: &'a str },
 }
 
 /// `arn:aws:sts::ACCOUNT:assumed-role/ROLE/SESSION`, without the role's path, or `arn:aws:iam::ACCOUNT:user/PATH/USER`.
-fn parse(caller: &Caller) -> Option<Somebody<'_>> {
+fn parse(caller: &Caller) -> Option<Principal<'_>> {
     let [_, service, account, resource] = arn(&caller.arn)?;
     if account != caller.account || !is_account(account) {
         return None;
@@ -99,15 +99,15 @@ fn parse(caller: &Caller) -> Option<Somebody<'_>> {
     let somebody = match (service, kind) {
         ("sts", "assumed-role") => {
             let (name, session) = rest.split_once('/')?;
-            Somebody::Role { name, session }
+            Principal::Role { name, session }
         }
         // An account has one user of a name, whatever the path.
-        ("iam", "user") => Somebody::User { name: rest.rsplit('/').next()? },
+        ("iam", "user") => Principal::User { name: rest.rsplit('/').next()? },
         _ => return None,
     };
     let is_known = match somebody {
-        Somebody::Role { name, session } => is_name(name) && is_name(session),
-        Somebody::User { name } => is_name(name),
+        Principal::Role { name, session } => is_name(name) && is_name(session),
+        Principal::User { name } => is_name(name),
     };
     is_known.then_some(somebody)
 }

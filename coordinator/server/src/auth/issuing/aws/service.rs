@@ -11,10 +11,10 @@ use tokio::{
     time::timeout,
 };
 
-use super::{Refused, Signed, refused};
+use super::{ProofError, Signed, refused};
 
 /// Concurrent requests to STS. They need a limit because callers without a certificate can cause them.
-const MOST_QUESTIONS: usize = 64;
+const MAX_QUESTIONS: usize = 64;
 
 /// A client for one STS endpoint.
 pub struct Service {
@@ -40,7 +40,7 @@ pub struct Caller {
 impl Service {
     /// A client for the endpoint at `uri`, addressed as `host`. Nothing is sent yet.
     pub fn new(host: String, uri: Uri, patience: Duration) -> Self {
-        let (url, places) = (uri.to_string(), Semaphore::new(MOST_QUESTIONS));
+        let (url, places) = (uri.to_string(), Semaphore::new(MAX_QUESTIONS));
         Self { host, variant_host: String::new(), url, http: OnceCell::new(), patience, places }
     }
 
@@ -55,13 +55,16 @@ impl Service {
     }
 
     /// The AWS identity that made this signature for `binding` and `host`. An empty host is the standard one.
-    pub async fn who_signed(&self, signed: &Signed, host: &str, binding: &str) -> Result<Caller, Refused> {
+    pub async fn who_signed(&self, signed: &Signed, host: &str, binding: &str) -> Result<Caller, ProofError> {
         let host = match host {
             "" => &self.host,
             host if host == self.variant_host => &self.variant_host,
             _ => {
                 let hint = "give all coordinators the same FIPS and dual-stack settings, and try again";
-                return Err(Refused { passing: true, ..refused("the AWS proof is signed for another STS host", hint) });
+                return Err(ProofError {
+                    passing: true,
+                    ..refused("the AWS proof is signed for another STS host", hint)
+                });
             }
         };
         let mut headers = vec![
@@ -99,8 +102,8 @@ impl Service {
         ))
     }
 
-    fn unreachable(&self, trouble: &dyn Display) -> Refused {
-        Refused {
+    fn unreachable(&self, trouble: &dyn Display) -> ProofError {
+        ProofError {
             passing: true,
             message: format!("AWS STS can't be reached: {trouble}"),
             hint: format!("try again; if it persists, check the coordinators' network path to {}", self.url),

@@ -141,7 +141,7 @@ async fn a_proof_is_signed_for_the_standard_host_or_for_the_coordinators_fips_ho
     let settings = settings(fake::start(key.clone()).await);
     let (host, uri) = settings.place().unwrap();
     let mut sts = Sts::new(settings);
-    sts.service = OnceCell::from(Ok(Service::new(host, uri, PATIENCE).with_variant(fips.to_owned())));
+    sts.service = OnceCell::from(Ok(Service::new(host, uri, STS_TIMEOUT).with_variant(fips.to_owned())));
     assert_eq!(sts.variant_host().await, fips);
     for (host, is_accepted) in [("", true), (fips, true), ("sts.example", false)] {
         assert_eq!(sts.verify(&proof_for_host(&key, host), BINDING).await.is_ok(), is_accepted, "{host}");
@@ -196,7 +196,7 @@ fn settings_that_would_let_in_others_are_refused() {
     check(|settings| settings.region = "evil.example/".into(), "`evil.example/` isn't an AWS region");
     for url in ["http://example.org", "http://127.0.0.1@example.org", "https://example.org/path", "ftp://a", "a", ""] {
         let mut settings = settings(url.to_owned());
-        assert_eq!(settings.check(), Err(Unusable::Endpoint(url.to_owned())));
+        assert_eq!(settings.check(), Err(SettingsError::Endpoint(url.to_owned())));
         settings.endpoint = None;
         assert_eq!(settings.check(), Ok(()));
     }

@@ -7,13 +7,13 @@ use std::{
 };
 
 /// A signature's longest validity: from five minutes before its date, by this clock, until five after.
-const KEPT: Duration = Duration::from_secs(10 * 60);
+const SIGNATURE_LIFETIME: Duration = Duration::from_secs(10 * 60);
 /// Signatures kept, a few megabytes. Beyond this the oldest are dropped, so that a rush locks nobody out.
-const MOST: usize = 20_000;
+const MAX_SIGNATURES: usize = 20_000;
 
 /// Remembers each signature for as long as it could be used again.
 #[derive(Default)]
-pub struct Used(Mutex<Signatures>);
+pub struct UsedSignatures(Mutex<Signatures>);
 
 #[derive(Default)]
 struct Signatures {
@@ -22,14 +22,14 @@ struct Signatures {
     order: VecDeque<(SystemTime, String)>,
 }
 
-impl Used {
+impl UsedSignatures {
     /// Whether `signature` is new, or was used for the same `binding`: a caller that lost the answer may retry.
     pub fn claim(&self, signature: &str, binding: &str, now: SystemTime) -> bool {
         let mut signatures = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Signatures { bindings, order } = &mut *signatures;
-        // A clock that was set back keeps signatures longer, no more than `MOST` in any case.
-        let over = |time: SystemTime| now.duration_since(time).is_ok_and(|age| age > KEPT);
-        while order.len() >= MOST || order.front().is_some_and(|(time, _)| over(*time)) {
+        // A clock that was set back keeps signatures longer, no more than `MAX_SIGNATURES` in any case.
+        let over = |time: SystemTime| now.duration_since(time).is_ok_and(|age| age > SIGNATURE_LIFETIME);
+        while order.len() >= MAX_SIGNATURES || order.front().is_some_and(|(time, _)| over(*time)) {
             let (_, oldest) = order.pop_front().expect("it isn't empty");
             bindings.remove(&oldest);
         }
@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn a_signature_is_good_for_one_binding_while_it_lasts() {
-        let used = Used::default();
+        let used = UsedSignatures::default();
         let at = |seconds: u64| UNIX_EPOCH + Duration::from_secs(seconds);
         assert!(used.claim("a", "one", at(0)));
         assert!(used.claim("a", "one", at(600)), "asked again");
@@ -61,12 +61,15 @@ mod tests {
 
     #[test]
     fn no_more_are_kept_than_there_is_room_for() {
-        let used = Used::default();
-        for number in 0..MOST + 10 {
+        let used = UsedSignatures::default();
+        for number in 0..MAX_SIGNATURES + 10 {
             assert!(used.claim(&number.to_string(), "one", UNIX_EPOCH));
         }
         let signatures = used.0.lock().unwrap_or_else(PoisonError::into_inner);
-        assert_eq!((signatures.bindings.len(), signatures.order.len()), (MOST, MOST));
-        assert!(signatures.bindings.contains_key(&(MOST + 9).to_string()) && !signatures.bindings.contains_key("9"));
+        assert_eq!((signatures.bindings.len(), signatures.order.len()), (MAX_SIGNATURES, MAX_SIGNATURES));
+        assert!(
+            signatures.bindings.contains_key(&(MAX_SIGNATURES + 9).to_string())
+                && !signatures.bindings.contains_key("9")
+        );
     }
 }

@@ -16,19 +16,19 @@ use millgrid_http::{Failure, Service};
 use serde::Deserialize;
 use tokio::sync::watch;
 
-use crate::auth::issuing::proven::{Refused, refused};
+use crate::auth::issuing::proven::{ProofError, refused};
 
 /// Keys that are read, at most. A provider usually has two or three.
-const MOST_KEYS: usize = 32;
+const MAX_KEYS: usize = 32;
 
 /// Keys are fetched again after this long, so that a withdrawn key stops being accepted.
 const GOOD: Duration = Duration::from_secs(3_600);
 
-/// Least interval between two fetches.
-const REST: Duration = Duration::from_secs(60);
+/// The shortest interval between two fetches.
+const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Least interval between two fetches while no key is known, and so nobody can log in.
-const SHORT_REST: Duration = Duration::from_secs(5);
+const MIN_FETCH_INTERVAL_WITHOUT_KEYS: Duration = Duration::from_secs(5);
 
 /// The path of the provider's metadata: OpenID Connect Discovery 1.0, section 4.
 const DISCOVERY: &str = "/.well-known/openid-configuration";
@@ -37,7 +37,7 @@ const DISCOVERY: &str = "/.well-known/openid-configuration";
 #[derive(Debug)]
 pub struct Keys {
     source: Arc<Source>,
-    kept: watch::Sender<Kept>,
+    kept: watch::Sender<CachedKeys>,
 }
 
 #[derive(Debug)]
@@ -47,7 +47,7 @@ struct Source {
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct CachedKeys {
     keys: Vec<Jwk>,
     /// The time of the last successful fetch.
     read: Option<Instant>,
@@ -75,12 +75,12 @@ impl Keys {
     /// An empty key cache for this issuer. Nothing is fetched yet.
     pub fn of(issuer: &str) -> Result<Self, Failure> {
         let source = Source { service: Service::at(issuer)?, issuer: issuer.to_owned() };
-        Ok(Self { source: Arc::new(source), kept: watch::Sender::new(Kept::default()) })
+        Ok(Self { source: Arc::new(source), kept: watch::Sender::new(CachedKeys::default()) })
     }
 
     /// The keys that match a token's key id and algorithm. Keys are fetched if none matches or the cache is stale;
     /// stale keys stay valid while the provider doesn't answer.
-    pub async fn find(&self, id: Option<&str>, algorithm: Algorithm) -> Result<Vec<DecodingKey>, Refused> {
+    pub async fn find(&self, id: Option<&str>, algorithm: Algorithm) -> Result<Vec<DecodingKey>, ProofError> {
         let begins = self.kept.send_if_modified(|kept| kept.begin(id, algorithm));
         if begins {
             let (source, kept) = (Arc::clone(&self.source), self.kept.clone());
@@ -99,7 +99,7 @@ impl Keys {
         if kept.keys.is_empty() {
             let message = format!("the keys of `{}` can't be read: {}", self.source.issuer, kept.problem);
             let hint = "try again in a moment; the coordinators have to reach the provider";
-            return Err(Refused { passing: true, ..refused(message, hint) });
+            return Err(ProofError { passing: true, ..refused(message, hint) });
         }
         let message = format!("the id token is signed with a key that `{}` doesn't publish", self.source.issuer);
         Err(refused(
@@ -109,7 +109,7 @@ impl Keys {
     }
 }
 
-impl Kept {
+impl CachedKeys {
     fn fitting(&self, id: Option<&str>, algorithm: Algorithm) -> Vec<DecodingKey> {
         let fits = |key: &&Jwk| {
             let common = &key.common;
@@ -128,7 +128,7 @@ impl Kept {
 
     /// Whether a fetch should start now. If so, marks it as started, so that only one runs.
     fn begin(&mut self, id: Option<&str>, algorithm: Algorithm) -> bool {
-        let rest = if self.keys.is_empty() { SHORT_REST } else { REST };
+        let rest = if self.keys.is_empty() { MIN_FETCH_INTERVAL_WITHOUT_KEYS } else { MIN_FETCH_INTERVAL };
         let begins =
             !self.asking && self.asked.is_none_or(|asked| asked.elapsed() >= rest) && self.wants(id, algorithm);
         if begins {
@@ -156,7 +156,7 @@ impl Source {
             return Err(format!("it calls itself `{}`", metadata.issuer));
         }
         let published: Published = self.get(&metadata.jwks_uri).await?;
-        let keys = published.keys.into_iter().take(MOST_KEYS).filter_map(|key| serde_json::from_value(key).ok());
+        let keys = published.keys.into_iter().take(MAX_KEYS).filter_map(|key| serde_json::from_value(key).ok());
         let keys: Vec<Jwk> = keys.collect();
         if keys.is_empty() { Err("it publishes none".to_owned()) } else { Ok(keys) }
     }

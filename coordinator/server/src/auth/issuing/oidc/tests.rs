@@ -4,19 +4,19 @@
 
 use std::time::Duration;
 
-use coordinator_auth::id_token::MOST_TOKEN_BYTES;
+use coordinator_auth::id_token::MAX_TOKEN_BYTES;
 use jsonwebtoken::get_current_timestamp;
 use serde_json::{Value, json};
 
 use super::*;
-use provider::{Key, Stand};
+use provider::{FakeProvider, Key};
 
 mod provider;
 
 const BINDING: &str = "5f2d";
 
 /// Settings for a provider, of which a test may change some.
-fn settings(stand: &Stand) -> Settings {
+fn settings(stand: &FakeProvider) -> Settings {
     Settings {
         alias: "corp".to_owned(),
         issuer: stand.issuer.clone(),
@@ -28,9 +28,9 @@ fn settings(stand: &Stand) -> Settings {
 }
 
 /// The key `k1`, a provider that publishes it, and the verifier of its tokens.
-async fn trusted() -> (Key, Stand, Provider) {
+async fn trusted() -> (Key, FakeProvider, Provider) {
     let key = Key::new("k1");
-    let stand = Stand::start(&[&key]).await;
+    let stand = FakeProvider::start(&[&key]).await;
     let provider = Provider::new(settings(&stand)).unwrap();
     (key, stand, provider)
 }
@@ -84,7 +84,7 @@ async fn who_shows_a_good_token_is_known_by_provider_and_subject() {
 #[tokio::test]
 async fn each_of_several_issuers_speaks_only_for_its_own_names_and_groups() {
     let (company_key, ci_key) = (Key::new("k1"), Key::new("k1"));
-    let (company, ci) = (Stand::start(&[&company_key]).await, Stand::start(&[&ci_key]).await);
+    let (company, ci) = (FakeProvider::start(&[&company_key]).await, FakeProvider::start(&[&ci_key]).await);
     let trusted = |settings, prefixes_groups| Trusted {
         settings,
         client_secret: Secret(String::new()),
@@ -177,7 +177,7 @@ async fn what_is_allowed_at_the_edges() {
 #[tokio::test]
 async fn groups_that_nobody_could_name_are_left_out() {
     let key = Key::new("k1");
-    let stand = Stand::start(&[&key]).await;
+    let stand = FakeProvider::start(&[&key]).await;
     let provider = Provider::new(Settings { groups_claim: "teams".to_owned(), ..settings(&stand) }).unwrap();
     let many: Vec<String> = (0..100).map(|number| number.to_string()).collect();
     let table = [
@@ -214,7 +214,7 @@ async fn only_the_providers_signature_counts() {
         (format!("{}.{}", parts[0], parts[1]), "can't be read"),
         (format!("{good}.{good}"), "can't be read"),
         (String::new(), "can't be read"),
-        ("a".repeat(MOST_TOKEN_BYTES + 1), "16385 bytes"),
+        ("a".repeat(MAX_TOKEN_BYTES + 1), "16385 bytes"),
     ];
     for (token, problem) in table {
         let refused = provider.verify(&token, BINDING).await.expect_err(problem);
@@ -254,8 +254,8 @@ async fn a_key_that_was_withdrawn_counts_for_an_hour_unless_the_provider_is_away
 #[tokio::test]
 async fn a_provider_that_cannot_be_trusted_has_no_keys() {
     let key = Key::new("k1");
-    let token = |stand: &Stand| key.sign(&person(&stand.issuer, json!({})));
-    let stand = Stand::start(&[&key]).await;
+    let token = |stand: &FakeProvider| key.sign(&person(&stand.issuer, json!({})));
+    let stand = FakeProvider::start(&[&key]).await;
     let provider = Provider::new(settings(&stand)).unwrap();
     let table = [
         (json!({ "issuer": "https://example.org", "jwks_uri": "https://example.org" }), "it calls itself"),
@@ -276,7 +276,7 @@ async fn a_provider_that_cannot_be_trusted_has_no_keys() {
 #[tokio::test]
 async fn a_provider_may_have_ci_alone() {
     let key = Key::new("k1");
-    let stand = Stand::start(&[&key]).await;
+    let stand = FakeProvider::start(&[&key]).await;
     let provider = Provider::new(Settings { client_id: String::new(), ..settings(&stand) }).unwrap();
     let ci = key.sign(&machine(&stand.issuer, json!({})));
     assert!(provider.verify(&ci, BINDING).await.is_ok());
@@ -291,7 +291,7 @@ async fn a_provider_may_have_ci_alone() {
 
 #[tokio::test]
 async fn settings_that_would_let_anybody_in_are_refused() {
-    let stand = Stand::start(&[]).await;
+    let stand = FakeProvider::start(&[]).await;
     let good = settings(&stand);
     let table = [
         (Settings { alias: "a/b".to_owned(), ..good.clone() }, "alias"),

@@ -50,14 +50,14 @@ pub fn encode(part: &Value) -> String {
     BASE64.encode(part.to_string())
 }
 
-/// The provider itself.
-pub struct Stand {
+/// A fake OpenID Connect provider.
+pub struct FakeProvider {
     pub issuer: String,
-    says: Arc<Mutex<Says>>,
+    says: Arc<Mutex<ProviderState>>,
 }
 
 #[derive(Default)]
-struct Says {
+struct ProviderState {
     /// The discovery document; `Null` makes the provider answer 503.
     metadata: Value,
     keys: Value,
@@ -65,11 +65,11 @@ struct Says {
     asked: usize,
 }
 
-impl Stand {
+impl FakeProvider {
     pub async fn start(keys: &[&Key]) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let issuer = format!("http://{}/of/ours", listener.local_addr().unwrap());
-        let says = Arc::new(Mutex::new(Says::default()));
+        let says = Arc::new(Mutex::new(ProviderState::default()));
         let stand = Self { issuer, says: Arc::clone(&says) };
         stand.publish(keys);
         tokio::spawn(async move {
@@ -106,7 +106,7 @@ impl Stand {
     }
 }
 
-impl Says {
+impl ProviderState {
     fn answer(&mut self, request: &Request<Incoming>) -> Response<Full<Bytes>> {
         let body = match request.uri().path() {
             "/of/ours/.well-known/openid-configuration" => {
