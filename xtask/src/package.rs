@@ -1,7 +1,7 @@
 //! `cargo xtask package`: a release for this machine's architecture, as a folder, a tarball and a Debian package, with a bill
 //! of materials and checksums.
 
-mod bill;
+mod sbom;
 
 use std::{
     env, fs,
@@ -84,7 +84,7 @@ pub fn make(workspace: &Workspace, interrupt: &Interrupt, into: &Path, with_bill
     call("tar", &["--sort=name", "--owner=0", "--group=0", "--numeric-owner", "-czf", &tarball, &name])?;
     let mut files = vec![tarball];
     if with_bill {
-        fs::write(into.join(&bill), bill::of_materials(workspace, interrupt)?)?;
+        fs::write(into.join(&bill), sbom::of_materials(workspace, interrupt)?)?;
         files.push(bill);
     }
     if on_path("dpkg-deb").is_some() {

@@ -16,8 +16,8 @@ mod release;
 pub mod ruff;
 mod schedule;
 pub mod simulation;
+mod step_context;
 mod steps;
-mod surroundings;
 mod tally;
 mod ui;
 mod units;
@@ -27,8 +27,8 @@ use std::{process::ExitCode, time::Duration};
 use anyhow::{bail, ensure};
 
 use self::{
+    step_context::StepContext,
     steps::{SOAK, STEPS, Step},
-    surroundings::StepContext,
     tally::Tally,
 };
 use crate::{estimate, package, process::Interrupt, workspace::Workspace};

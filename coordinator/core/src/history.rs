@@ -4,7 +4,7 @@
 //! others how far it has them. The leader lets the jobs in a segment go once a majority has it. A read of a job that
 //! has left asks the surroundings for its segments, and goes on when they are there.
 
-mod held;
+mod segment_set;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -18,7 +18,7 @@ use proto::{
 };
 use scheduler::{Archive, Detail, Event, Outcome, Segment, State};
 
-use self::held::SegmentSet;
+use self::segment_set::SegmentSet;
 use crate::{
     calls::CallOrigin,
     core::context::Context,

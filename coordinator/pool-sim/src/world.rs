@@ -3,7 +3,7 @@
 //! Time jumps to the next event or to the core's next deadline, so a run's cost follows its events and not its length.
 
 mod fleet;
-mod talk;
+mod messaging;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -47,7 +47,7 @@
 //! replica until `Persisted` was stepped; only the leader's appends leave before its own disk has them.
 
 mod directory;
-mod failure;
+mod error;
 mod log;
 mod recovered;
 mod replica;
@@ -60,7 +60,7 @@ mod volume;
 pub use proto::internal::{Configuration, HardState, LogEntry, PeerMessage, SnapshotMetadata};
 
 pub use self::directory::{DataDirectory, Identity, NewCluster};
-pub use self::failure::ReplicaError;
+pub use self::error::ReplicaError;
 pub use self::log::{Log, LogContents, LogSettings, Owner};
 pub use self::recovered::{Recovered, recover};
 pub use self::replica::{JoinState, MembershipError, PeerMessageError, Replica};

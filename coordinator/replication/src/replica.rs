@@ -10,7 +10,8 @@ use raft::{
 };
 
 use self::{
-    held::UnpersistedSteps, members::Members, reads::Reads, storage::MemoryStorage, timeout::Timeout, validate::Kind,
+    members::Members, reads::Reads, storage::MemoryStorage, timeout::Timeout, unpersisted::UnpersistedSteps,
+    validate::Kind,
 };
 use crate::{
     Committed, Compaction, Input, Outputs, Proposal, Recovered, ReplicaError, Role, Settings, Trailing, Write,
@@ -19,7 +20,6 @@ use crate::{
 mod batch;
 mod convert;
 mod follower_reads;
-mod held;
 mod logger;
 mod members;
 mod reads;
@@ -28,6 +28,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 mod timeout;
+mod unpersisted;
 mod validate;
 
 pub(crate) use self::convert::{MEMBERS, REMOVED, VOTER};

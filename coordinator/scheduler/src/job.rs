@@ -10,7 +10,7 @@ mod attempt_records;
 mod failures;
 mod gang;
 mod jobs;
-mod moment;
+mod optional_time;
 mod outputs;
 mod published_keys;
 mod record;
@@ -32,7 +32,7 @@ pub(crate) use self::{
     failures::{Failures, Group},
     gang::{Gang, NodeEnd},
     jobs::Jobs,
-    moment::OptionalTime,
+    optional_time::OptionalTime,
     outputs::{Outputs, Published},
     published_keys::PublishedKeys,
     record::{Kill, Lease, Phase, Publication, Record},

@@ -1,13 +1,13 @@
 //! Reservations: whose turn it is for room that isn't free yet. `docs/design/scheduling.md` has the rule, and
 //! `plan::reservations` applies it. The state keeps only what a plan can't derive: the order, the age and the place.
 
-mod former;
+mod legacy;
 
 use std::{borrow::Cow, cmp::Reverse};
 
 use proto::internal::{ChangeReservations, Reservation, command::Command};
 
-pub(crate) use self::former::{GangReservation, QueueReservation};
+pub(crate) use self::legacy::{GangReservation, QueueReservation};
 use crate::{
     Feature, State,
     queue::{Load, Queue},

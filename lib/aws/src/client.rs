@@ -9,7 +9,7 @@ use aws_config::{
 use aws_sdk_s3::{Client, config::Credentials};
 use aws_types::service_config::ServiceConfigKey;
 
-use crate::{network, trouble::RetryReporter};
+use crate::{network, retry_reporter::RetryReporter};
 
 /// The default region, which S3-compatible services also assume.
 const REGION: &str = "us-east-1";

@@ -12,15 +12,15 @@ mod absent;
 mod client;
 mod error;
 mod network;
+mod retry_reporter;
 mod role;
 #[cfg(test)]
 mod tests;
-mod trouble;
 
 pub use absent::is_absent;
 pub use caller::{CallerProof, CallerProofError, prove_caller};
 pub use client::{Access, configured_endpoint, connect, load};
 pub use error::CallError;
 pub use network::network;
+pub use retry_reporter::root_cause;
 pub use role::Role;
-pub use trouble::root_cause;

@@ -4,12 +4,12 @@
 //! briefly without that guidance.
 
 mod calls;
-mod door;
 mod globs;
 mod keeper;
 mod logs;
 mod ranges;
 mod texts;
+mod unauthenticated;
 
 /// A fuzz target: code that reads untrusted bytes.
 #[derive(Clone, Copy)]
@@ -26,7 +26,7 @@ pub struct Target {
 pub const TARGETS: [Target; 8] = [
     Target { name: "calls", run: calls::client, seeds: calls::client_seeds },
     Target { name: "workers", run: calls::worker, seeds: calls::worker_seeds },
-    Target { name: "door", run: door::run, seeds: door::seeds },
+    Target { name: "door", run: unauthenticated::run, seeds: unauthenticated::seeds },
     Target { name: "ranges", run: ranges::run, seeds: ranges::seeds },
     Target { name: "placeholders", run: texts::run, seeds: texts::seeds },
     Target { name: "globs", run: globs::run, seeds: globs::seeds },

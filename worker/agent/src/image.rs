@@ -6,20 +6,20 @@
 
 mod archive;
 mod ecr;
-mod failure;
+mod error;
 mod home;
-mod known;
 mod layer;
 mod manifest;
 mod mirror;
 mod process;
 mod pull;
 mod registry;
+mod request;
+mod resolution_cache;
 mod root;
 mod source;
 mod store;
 mod unpacker;
-mod wanted;
 mod zstd;
 
 use std::{
@@ -40,14 +40,14 @@ use crate::{
     machine::gpu_driver::{self, GpuDriver},
 };
 pub use ecr::EcrRule;
-use failure::ImageError;
-use known::ResolutionCache;
+use error::ImageError;
 pub use mirror::Mirror;
 use registry::Registries;
+pub use request::ImageRequest;
+use resolution_cache::ResolutionCache;
 pub use store::Entry;
 use store::Store;
 pub use unpacker::serve as unpack;
-pub use wanted::ImageRequest;
 
 /// Layers that are unpacked at one time; each may need 128 MiB for zstd's window.
 const UNPACKING: usize = 2;

@@ -21,10 +21,11 @@ mod cgroup;
 mod client;
 mod clock;
 mod confinement;
+mod convert;
 mod descriptors;
 mod disk;
+mod error;
 pub mod exec;
-mod failure;
 pub mod frames;
 mod guardian;
 mod input;
@@ -48,7 +49,6 @@ mod table;
 mod task_tag;
 mod upgrade;
 mod usage;
-mod words;
 
 /// The messages between agent and keeper.
 #[allow(missing_docs, clippy::all)]
@@ -60,7 +60,7 @@ pub use cgroup::delegated_service;
 pub use client::Client;
 pub use clock::boottime_ms;
 pub use disk::{filled_by, folder_to_evict};
-pub use failure::KeeperError;
+pub use error::KeeperError;
 pub use keeper::run;
 pub use sandbox::{Support, TEMPORARY, count_gpus, mount_points, probe, seal};
 pub use socket::connect;

@@ -24,6 +24,7 @@ use worker_core::{
 
 use crate::{
     confinement::Confinement,
+    convert::exited,
     frames,
     input::Input,
     process, process_tree,
@@ -37,7 +38,6 @@ use crate::{
     task_tag::TaskTag,
     upgrade::{HANDOVER_VERSION, own_program},
     usage::Usage,
-    words::exited,
 };
 
 pub(crate) use ends::{EndedTask, EndingTask};

@@ -3,15 +3,15 @@
 
 mod ahead;
 mod bench;
-mod family;
+mod descendants;
 mod fork_servers;
 mod grid;
 mod guests;
 mod limits;
-mod rooms;
 mod sandboxes;
 mod streams;
 mod systemd;
+mod task_users;
 mod upgrades;
 
 use std::{

@@ -3,7 +3,7 @@
 //! libtest can't skip a test at run time. A test that lacks a tool or a privilege prints a line that starts with `SKIPPED` and
 //! returns; `--show-output` makes that line visible here.
 
-use super::{Tally, surroundings::Report};
+use super::{Tally, step_context::Report};
 
 /// Where a line stands. `--show-output` prints the heading `successes:` twice: above the outputs, and above the names.
 enum Section {

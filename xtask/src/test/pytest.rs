@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use super::{StepContext, Tally, surroundings::Report};
+use super::{StepContext, Tally, step_context::Report};
 
 /// Runs pytest with `python`, in its working directory, against the built programs.
 pub fn run(surroundings: &StepContext, python: &mut Command, arguments: &[&str]) -> anyhow::Result<Tally> {

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, ffi::OsString, fs, path::Path};
 use anyhow::Context;
 use serde_json::Value;
 
-use super::{StepContext, Tally, surroundings::Report};
+use super::{StepContext, Tally, step_context::Report};
 use crate::{
     process, tools,
     ui::{self, npm},

@@ -10,7 +10,7 @@ const WITH_PROCESSES: [&str; 7] =
 
 /// The test programs that try thousands of random cases: the scheduler against its model, groups of replicas, the pools'
 /// forecasts and the fuzzers' targets.
-const RANDOM: [&str; 4] = ["model", "group", "forecasts", "moments"];
+const RANDOM: [&str; 4] = ["model", "group", "forecasts", "smoke"];
 
 /// Runs the unit tests and the transcripts: all programs that no other step runs.
 pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {

@@ -2,10 +2,10 @@
 
 #![allow(clippy::unwrap_used)]
 
-mod anew;
-mod halves;
 mod member;
+mod partitions;
 mod planted;
+mod recovery;
 mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -55,19 +55,24 @@ fn what_was_acknowledged_survives_whatever_happens() {
 
 #[test]
 fn a_group_that_begins_anew_keeps_what_its_disk_had_though_the_lost_members_return() {
-    let arrived: u64 = seeds().map(|seed| anew::lost_members_return(1_000 + seed, Plant::None)).sum();
+    let arrived: u64 = seeds().map(|seed| recovery::lost_members_return(1_000 + seed, Plant::None)).sum();
     assert!(arrived > 1_000, "only {arrived} messages of former groups arrived");
 }
 
 #[test]
 fn a_group_that_begins_anew_under_an_old_id_is_found() {
-    assert!((1_000..1_020).any(|seed| is_found(&["former"], || _ = anew::lost_members_return(seed, Plant::IdKept))));
+    assert!(
+        (1_000..1_020).any(|seed| is_found(&["former"], || _ = recovery::lost_members_return(seed, Plant::IdKept)))
+    );
 }
 
 #[test]
 fn one_entry_after_a_replacement_the_leaders_disk_may_be_lost() {
-    seeds().for_each(|seed| halves::lose_the_leader_after_the_change(seed, true));
-    assert!(is_found(&["has no vote"], || halves::lose_the_leader_after_the_change(0, false)), "the entry is needed");
+    seeds().for_each(|seed| partitions::lose_the_leader_after_the_change(seed, true));
+    assert!(
+        is_found(&["has no vote"], || partitions::lose_the_leader_after_the_change(0, false)),
+        "the entry is needed"
+    );
 }
 
 #[test]
@@ -87,20 +92,20 @@ fn a_start_without_sync_is_found() {
 
 #[test]
 fn a_newcomer_that_counts_as_its_predecessor_is_found() {
-    halves::part_before_the_change(Plant::None);
-    assert!(is_found(LOST_WRITE, || halves::part_before_the_change(Plant::LearnerCounts)));
+    partitions::part_before_the_change(Plant::None);
+    assert!(is_found(LOST_WRITE, || partitions::part_before_the_change(Plant::LearnerCounts)));
 }
 
 #[test]
 fn a_change_that_only_the_new_majority_confirms_is_found() {
-    halves::part_amid_the_change(Plant::None);
-    assert!(is_found(&["has two leaders"], || halves::part_amid_the_change(Plant::JointForgotten)));
+    partitions::part_amid_the_change(Plant::None);
+    assert!(is_found(&["has two leaders"], || partitions::part_amid_the_change(Plant::JointForgotten)));
 }
 
 #[test]
 fn a_removed_disk_that_counts_as_its_successor_is_found() {
-    halves::part_after_the_change(Plant::None);
-    assert!(is_found(LOST_WRITE, || halves::part_after_the_change(Plant::GhostCounts)));
+    partitions::part_after_the_change(Plant::None);
+    assert!(is_found(LOST_WRITE, || partitions::part_after_the_change(Plant::GhostCounts)));
 }
 
 /// Whether some seed fails as expected with this bug.

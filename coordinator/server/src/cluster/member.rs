@@ -2,7 +2,7 @@
 
 mod claiming;
 mod joining;
-mod lost;
+mod lost_disk;
 mod running;
 mod start;
 
@@ -22,7 +22,7 @@ use tonic::{Code, Status};
 use tracing::{error, info};
 
 pub use joining::ask_who;
-pub use lost::LostDisk;
+pub use lost_disk::LostDisk;
 pub use running::Running;
 pub use start::{HISTORY, StartError, draw_cluster_id, draw_id, random};
 
@@ -128,7 +128,7 @@ impl Member {
     /// The refusal of a coordinator with an empty disk. It advises a bootstrap only without a sign of an earlier cluster.
     fn not_bootstrapped(&self) -> Status {
         let (message, hint) = match (self.lost.cluster(), &*self.backed_up_cluster.borrow()) {
-            (Some(cluster), _) => (cluster.problem(), lost::HINT),
+            (Some(cluster), _) => (cluster.problem(), lost_disk::HINT),
             (None, Some(cluster)) => (
                 format!("this coordinator has an empty disk, but its `grid_prefix` has backups of cluster {cluster}"),
                 "start the coordinators that still have their disks; if they are too few for a quorum, run \

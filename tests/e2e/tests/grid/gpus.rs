@@ -5,7 +5,7 @@ use std::fs;
 use e2e::{CommandLine, Grid, Machine, Options};
 use serde_json::json;
 
-use crate::images::making::{Layout, PROGRAMS};
+use crate::images::layouts::{Layout, PROGRAMS};
 
 /// Builds a driver whose `nvidia-smi` gets the model from `libcuda.so.1`, and whose `nvidia-modprobe` creates the nodes.
 const DRIVER: &str = r#"

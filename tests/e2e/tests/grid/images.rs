@@ -1,6 +1,6 @@
 //! `--image`: tasks in OCI images from layouts and from a registry.
 
-pub mod making;
+pub mod layouts;
 mod services;
 
 use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf, process::Stdio};
@@ -9,7 +9,7 @@ use e2e::{CommandLine, Finished, Grid, Machine, Options, Test, text, until};
 use serde_json::json;
 
 use crate::{SHORT_TIMEOUT, access::User};
-use making::{CREDENTIALS, Layout, PROGRAMS, Registry};
+use layouts::{CREDENTIALS, Layout, PROGRAMS, Registry};
 
 const REGISTRY: &str = "docker-registry/usr/bin/docker-registry";
 

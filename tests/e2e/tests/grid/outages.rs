@@ -6,7 +6,7 @@ use e2e::{CommandLine, Grid, Options, Outage, Running, S3Relay, until};
 
 use crate::{
     SHORT_TIMEOUT,
-    images::making::{Layout, PROGRAMS},
+    images::layouts::{Layout, PROGRAMS},
 };
 
 fn relay(grid: &Grid) -> S3Relay {

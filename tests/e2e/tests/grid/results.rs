@@ -3,7 +3,7 @@
 use e2e::{CommandLine, Grid, Options, text};
 use serde_json::json;
 
-use crate::images::making::{Layout, PROGRAMS};
+use crate::images::layouts::{Layout, PROGRAMS};
 
 fn one_worker() -> Options {
     Options { workers: 1, cpus: 2, ..Options::default() }

@@ -14,7 +14,7 @@ use proto::v1::{Archive, ArchiveFormat, JobSpec, SubmitJobRequest, UploadArchive
 use crate::{
     SHORT_TIMEOUT,
     access::User,
-    images::making::{Layout, PROGRAMS},
+    images::layouts::{Layout, PROGRAMS},
 };
 
 const PROJECT: &str = r#"set -e; mkdir -p project/lib project/data input/deep; cd project

@@ -1,6 +1,6 @@
 //! 1,000 tasks with a secret and an image pinned by digest make a few SSM calls and one manifest request per worker.
 
-use crate::making;
+use crate::layouts;
 
 #[allow(dead_code)]
 #[path = "../grid/images/services.rs"]

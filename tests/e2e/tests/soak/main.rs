@@ -3,8 +3,8 @@
 
 mod images;
 #[allow(dead_code)]
-#[path = "../grid/images/making.rs"]
-mod making;
+#[path = "../grid/images/layouts.rs"]
+mod layouts;
 mod nodes;
 mod outages;
 mod schedules;

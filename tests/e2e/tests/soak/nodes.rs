@@ -13,7 +13,7 @@ use std::{
 use e2e::{CommandLine, Grid, Machine, Network, Options, Test, Uplink, until};
 use serde_json::json;
 
-use crate::making::Layout;
+use crate::layouts::Layout;
 
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// These names don't resolve. The last host is a spare.

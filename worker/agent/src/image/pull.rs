@@ -216,7 +216,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        image::{Settings, ecr::Requester, known::ResolutionCache, registry::Registries, store::Store},
+        image::{Settings, ecr::Requester, registry::Registries, resolution_cache::ResolutionCache, store::Store},
         stage::connections::Connections,
     };
 

@@ -1,9 +1,9 @@
 //! Staging against an S3 endpoint on a local folder.
 #![allow(clippy::unwrap_used)]
 
-mod amazon;
 mod checkpoints;
 mod folders;
+mod mock_aws;
 mod races;
 mod wire;
 

@@ -12,13 +12,13 @@ use worker_core::{End, Exit, Key, keeper::MAX_DETAIL};
 use super::ProcessTable;
 use crate::{
     confinement::Confinement,
+    convert,
     process::{self, Reaped},
     process_tree,
     protocol::Spawn,
     spawn::Spawned,
     task_tag::TaskTag,
     usage::Usage,
-    words,
 };
 
 /// The state that a guest shares with its task. The task's end waits for as long as this lives.
@@ -111,5 +111,5 @@ impl ProcessTable {
 /// Sends a guest's end. It never waits: the socket has room for this one short message.
 pub(crate) fn tell(mut control: &UnixStream, mut exit: Exit) {
     exit.detail.truncate(exit.detail.floor_char_boundary(MAX_DETAIL));
-    let _ = control.write_all(&words::exited(crate::protocol::Key::default().into(), exit).encode_to_vec());
+    let _ = control.write_all(&convert::exited(crate::protocol::Key::default().into(), exit).encode_to_vec());
 }

@@ -12,6 +12,7 @@ use crate::{
     cgroup::Limits,
     clock::now,
     confinement::Confinement,
+    convert,
     input::Input,
     protocol::{Handover, SavedProcess, SavedTask, SetSession, Spawn},
     sandbox::Sandbox,
@@ -21,7 +22,6 @@ use crate::{
     task_tag::TaskTag,
     upgrade::{Inherited, InheritedDescriptors},
     usage::Usage,
-    words,
 };
 
 impl ProcessTable {
@@ -49,11 +49,11 @@ impl ProcessTable {
                 spawn: Some(Spawn { key: Some(key.into()), session, after, time_limit_ms, grace_ms, ..spawn.clone() }),
                 start_time_ms,
                 start_boot_ms,
-                reason: told.map(|(reason, _)| words::end_to_protocol(reason)).unwrap_or_default().into(),
+                reason: told.map(|(reason, _)| convert::end_to_protocol(reason)).unwrap_or_default().into(),
                 killed: told.is_some_and(|(_, signal)| signal == Signal::Kill),
                 timer_ms: timer,
                 running,
-                exited: exit.map(|exit| words::exited(key, exit)),
+                exited: exit.map(|exit| convert::exited(key, exit)),
             });
         }
         Some((handover, held))
@@ -118,7 +118,7 @@ impl ProcessTable {
             let signal = if saved.killed { Signal::Kill } else { Signal::Ask };
             let course = OrderProgress {
                 number: saved.running.as_ref().map(|task| task.pid as u32),
-                told: words::end_from_protocol(saved.reason()).map(|reason| (reason, signal)),
+                told: convert::end_from_protocol(saved.reason()).map(|reason| (reason, signal)),
                 exit: saved.exited.map(Into::into),
                 start_time_ms: saved.start_time_ms,
                 start_boot_ms: saved.start_boot_ms,

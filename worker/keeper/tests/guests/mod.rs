@@ -13,8 +13,8 @@ use worker_keeper::{
 
 use super::{
     grid::{Keeper, exists, key, stdout, until},
-    rooms::start,
     sandboxes::{room, shell, sleepers},
+    task_users::start,
     upgrades::upgrade,
 };
 

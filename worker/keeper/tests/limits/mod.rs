@@ -7,8 +7,8 @@ use worker_keeper::protocol::{End, Exited, Network, Sandbox, Spawn, Stop, from_a
 
 use super::{
     grid::{Keeper, key, stdout, until},
-    rooms,
     sandboxes::{run, shell, sleepers},
+    task_users,
     upgrades::upgrade,
 };
 
@@ -16,7 +16,7 @@ use super::{
 const USER: u32 = 2_000_999_300;
 
 fn start() -> Option<Keeper> {
-    let keeper = rooms::start()?;
+    let keeper = task_users::start()?;
     let version =
         worker_keeper::probe(&Sandbox { network: Network::None.into(), ..Sandbox::default() }).unwrap().cgroups;
     if std::env::var_os("MILLGRID_TEST_GUEST").is_some() {

@@ -7,7 +7,7 @@ use worker_keeper::protocol::{End, Exited, Network, Room, Sandbox, Spawn, Stop, 
 use super::{
     fork_servers::FORKED,
     grid::{Keeper, key, spawn, stdout, until},
-    rooms::{serve, start},
+    task_users::{serve, start},
 };
 
 /// Each test has a user that nobody else on this machine has, counted from this one.

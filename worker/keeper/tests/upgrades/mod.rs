@@ -12,8 +12,8 @@ use worker_keeper::protocol::{End, Feed, Spawn, Stop, Upgrade, Welcome, from_age
 use super::{
     grid::{Keeper, exists, key, signal, spawn, stdout, until},
     guests::{PRINT_ENVIRONMENT, beside},
-    rooms::{serve, start},
     sandboxes::{processes, room, run, shell, sleepers},
+    task_users::{serve, start},
 };
 
 /// Each test has a user that nobody else on this machine has, counted from this one.

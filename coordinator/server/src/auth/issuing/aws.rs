@@ -7,7 +7,7 @@
 
 mod callers;
 mod service;
-mod used;
+mod used_signatures;
 
 use std::{
     net::IpAddr,
@@ -25,7 +25,7 @@ use tokio::sync::OnceCell;
 use self::{
     callers::Callers,
     service::{Caller, Service},
-    used::UsedSignatures,
+    used_signatures::UsedSignatures,
 };
 use super::proven::{ProofError, Proven, refused};
 use crate::declared_pools::DeclaredPools;

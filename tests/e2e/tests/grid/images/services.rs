@@ -10,7 +10,7 @@ use std::{
 use e2e::{CommandLine, Grid, Machine, Options, Reply, text};
 use serde_json::{Value, json};
 
-use super::making::{Layout, PROGRAMS};
+use super::layouts::{Layout, PROGRAMS};
 
 /// `AWS:password` in base64.
 const TOKEN: &str = "QVdTOnBhc3N3b3Jk";

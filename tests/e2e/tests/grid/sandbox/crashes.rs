@@ -9,7 +9,7 @@ use super::{limits::cgroups_of, logs, start_waiting, succeeds};
 use crate::{
     SHORT_TIMEOUT,
     access::User,
-    images::making::{Layout, PROGRAMS},
+    images::layouts::{Layout, PROGRAMS},
     transfers::{open_uploads, relay},
 };
 

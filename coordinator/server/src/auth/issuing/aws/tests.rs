@@ -11,8 +11,8 @@ use tokio::{
 use self::fake::{Key, REGION};
 use super::*;
 
-mod cheats;
 mod fake;
+mod forgeries;
 
 const BINDING: &str = "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
 /// The binding of another key, or of another grid.

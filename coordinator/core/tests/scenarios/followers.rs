@@ -5,7 +5,7 @@ use coordinator_core::{CallId, Input, answered_anywhere};
 use proto::internal::call_request::Request;
 use proto::v1::{CancelJobRequest, ListQueuesRequest};
 
-use crate::office::{Harness, settings};
+use crate::harness::{Harness, settings};
 
 /// A follower with five applied entries.
 fn follower() -> Harness {

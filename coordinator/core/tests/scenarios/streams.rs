@@ -6,7 +6,7 @@ use proto::internal::{StreamConnect, call_request::Request, call_response::Respo
 use proto::v1::{JobSpec, QuotaSettings, Role, SetQuotaRequest, StreamJobsRequest};
 
 use crate::{
-    office::{Harness, TERM, settings},
+    harness::{Harness, TERM, settings},
     sample,
 };
 

@@ -7,7 +7,7 @@ use proto::v1::{
 };
 
 use crate::{
-    office::Harness,
+    harness::Harness,
     sample::{self, FIRST},
 };
 

@@ -8,7 +8,7 @@ use proto::{
 };
 
 use crate::{
-    office::{Harness, settings},
+    harness::{Harness, settings},
     sample,
 };
 

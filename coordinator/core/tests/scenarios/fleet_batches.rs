@@ -5,7 +5,7 @@ use proto::internal::{call_request::Request, call_response::Response};
 use proto::v1::{ExplainJobRequest, PoolSettings};
 
 use crate::{
-    office::{Harness, settings},
+    harness::{Harness, settings},
     pools::{MACHINE, set, strings, submit},
 };
 

@@ -8,12 +8,12 @@ use proto::{
 };
 
 use crate::{
-    office::{self, Harness},
+    harness::{self, Harness},
     sample,
 };
 
 fn with_s3() -> Settings {
-    Settings { grid_prefix: "s3://b/grid/".to_owned(), ..office::settings() }
+    Settings { grid_prefix: "s3://b/grid/".to_owned(), ..harness::settings() }
 }
 
 fn pin() -> Request {

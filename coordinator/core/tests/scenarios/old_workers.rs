@@ -7,7 +7,7 @@ use proto::v1::{
     open_session::Resume,
 };
 
-use crate::{office::Harness, sample};
+use crate::{harness::Harness, sample};
 
 /// Connects worker `number`. Only the second build names its machine.
 fn connect(harness: &mut Harness, number: u64, is_first_build: bool) {

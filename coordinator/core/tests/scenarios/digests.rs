@@ -6,7 +6,7 @@ use proto::internal::{Command, Entry, Mark, MarkDigests, MemberReport, StreamCon
 use proto::v1::{Role, StreamJobsRequest};
 use scheduler::State;
 
-use crate::{office::settings, sample};
+use crate::{harness::settings, sample};
 
 /// Member 1 of three, which leads, with a mark of the whole state at index 2.
 fn leader() -> (Core, MarkDigests) {

@@ -7,7 +7,7 @@ use proto::{
 };
 
 use crate::{
-    office::Harness,
+    harness::Harness,
     sample::{self, FIRST},
 };
 

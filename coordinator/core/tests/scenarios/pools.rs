@@ -7,7 +7,7 @@ use proto::v1::{
     PlanJobsRequest, PoolSettings, Role, SetPoolRequest, TaskArray, WaitReason, worker_message::Message as Up,
 };
 
-use crate::{office::Harness, sample};
+use crate::{harness::Harness, sample};
 
 pub const MACHINE: Capacity = Capacity { cpu_milli: 1_000, memory_mib: 0, gpus: 0, scratch_gib: 0 };
 
@@ -118,7 +118,7 @@ fn the_next_leader_asks_for_the_same_machines() {
     let mut harness = harness();
     submit(&mut harness, 9);
     assert_eq!(pass(&mut harness, 1_000).0, ["cpu-1", "cpu-2", "cpu-3"]);
-    harness.step(Input::Role { term: crate::office::TERM, leading: false });
+    harness.step(Input::Role { term: crate::harness::TERM, leading: false });
     assert_eq!(pass(&mut harness, 1_000).0, strings(&[]));
     harness.elect();
     harness.start_leading();

@@ -11,7 +11,7 @@ use worker_core::Task;
 use worker_keeper::protocol;
 
 use super::{
-    Entry, ImageError, Images, Pulled, ecr::Requester, failure::brief, manifest::Resolved, process, pull::Pull, root,
+    Entry, ImageError, Images, Pulled, ecr::Requester, error::brief, manifest::Resolved, process, pull::Pull, root,
     source::Source,
 };
 use crate::{

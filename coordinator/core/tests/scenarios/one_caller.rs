@@ -4,7 +4,7 @@ use coordinator_core::{CallId, Input, limits};
 use proto::internal::call_request::Request;
 use proto::v1::{JobSpec, ReadLogsRequest, Resources, WatchJobsRequest};
 
-use crate::{office::Harness, sample};
+use crate::{harness::Harness, sample};
 
 const WATCH: u64 = 50;
 

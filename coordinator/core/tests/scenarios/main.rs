@@ -7,15 +7,15 @@ mod archives;
 mod bounds;
 mod cloud;
 mod declared_pools;
+mod digests;
 mod disk;
 mod fleet_batches;
 mod followers;
 mod gangs;
 mod grid;
+mod harness;
 mod history;
 mod insights;
-mod marks;
-mod office;
 mod old_workers;
 mod one_caller;
 mod pool_launches;
@@ -37,7 +37,7 @@ use proto::v1::{
 };
 
 use crate::{
-    office::{Harness, TERM, settings},
+    harness::{Harness, TERM, settings},
     sample::FIRST,
 };
 

@@ -9,7 +9,7 @@ use proto::v1::{
 use scheduler::State;
 
 use crate::{
-    office::{Harness, settings},
+    harness::{Harness, settings},
     sample::{self, FIRST},
 };
 

@@ -1,4 +1,4 @@
-//! An Auto Scaling group with zones around an office: its instances boot, join, and run what they are granted.
+//! An Auto Scaling group with zones around the harness: its instances boot, join, and run what they are granted.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use proto::v1::{
 };
 
 use crate::{
-    office::{Harness, settings},
+    harness::{Harness, settings},
     pools::{MACHINE, set, strings},
     sample,
 };

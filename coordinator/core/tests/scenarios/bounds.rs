@@ -13,7 +13,7 @@ use proto::v1::{
 use scheduler::NEWEST_RULES;
 
 use crate::{
-    office::{Harness, settings},
+    harness::{Harness, settings},
     sample,
 };
 

@@ -9,7 +9,7 @@ use proto::v1::{
 };
 
 use crate::{
-    office::Harness,
+    harness::Harness,
     sample::{self, FIRST},
 };
 

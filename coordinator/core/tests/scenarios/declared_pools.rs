@@ -4,7 +4,7 @@ use coordinator_core::{Effect, FleetTask, Input, PoolDeclarations};
 use proto::internal::PoolDeclaration;
 
 use crate::{
-    office::{Harness, TERM},
+    harness::{Harness, TERM},
     pools::{MACHINE, orders, strings, submit},
 };
 
@@ -20,7 +20,7 @@ fn read(harness: &mut Harness, term: u64, pools: &[(&str, Option<PoolDeclaration
 
 #[test]
 fn a_reading_from_before_the_leader_serves_creates_a_pool_that_grows_at_once() {
-    let mut harness = Harness::new(crate::office::settings());
+    let mut harness = Harness::new(crate::harness::settings());
     harness.elect();
     read(&mut harness, TERM, &[("cpu", declaration("asg"))]);
     harness.start_leading();

@@ -6,7 +6,7 @@ use proto::v1;
 use coordinator_core::{Input, Settings, refusal};
 
 use crate::{
-    office::{Harness, settings},
+    harness::{Harness, settings},
     sample,
 };
 

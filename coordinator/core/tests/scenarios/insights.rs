@@ -7,7 +7,7 @@ use proto::{
     v1::{self, SeriesMetric, SeriesScope, TaskState, count_jobs_request::GroupBy},
 };
 
-use crate::{grid::Grid, office::Harness, pools, sample};
+use crate::{grid::Grid, harness::Harness, pools, sample};
 
 fn admin() -> Caller {
     sample::caller("ann", v1::Role::Client)
