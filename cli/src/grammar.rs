@@ -16,6 +16,8 @@ pub mod selector;
 pub mod slurm;
 pub mod staging;
 pub mod sweep;
+#[cfg(test)]
+mod tests;
 pub mod words;
 
 /// A parse error: one sentence that says how to correct the word.

@@ -13,7 +13,6 @@ from typing import Any
 import millgrid
 import pandas
 import pytest
-from millgrid import _sweeps
 
 
 def command_line(client: millgrid.DevClient, *words: str) -> subprocess.CompletedProcess[str]:
@@ -133,38 +132,6 @@ def test_the_plain_arguments_of_a_map_are_its_rows(client: millgrid.Client, data
     assert [task.row for task in calls.tasks()] == [{"seed": 1, "lr": 0.5}, {"seed": 3, "lr": 0.25}]
     with pytest.raises(millgrid.JobFailed, match="task 1 failed with seed=3, lr=0.25"):
         calls.raise_for_status()
-
-
-SWEEPS = {
-    "001..003": "001 002 003",
-    "08..100:46": "008 054 100",
-    "1e-4..3e-4:1e-4": "1e-4 2e-4 3e-4",
-    "1e-4..2e-4:5e-5": "1e-4 1.5e-4 2e-4",
-    "-0.1..0.1:0.1": "-0.1 0 0.1",
-    "0..2e-4:1e-4": "0 1e-4 2e-4",
-    "0.5..2.5": "0.5 1.5 2.5",
-    "0..100:50": "0 50 100",
-    "3.10,3.9,007,resnet": "3.10 3.9 007 resnet",
-    "[3.10, 123456789012345678901234]": "3.10 123456789012345678901234",
-    "0.1..0.5": None,
-    "9..0": None,
-    "0..9,12": None,
-    "a,,b": None,
-}
-
-
-@pytest.mark.parametrize(("text", "expected"), SWEEPS.items())
-def test_a_sweep_given_as_text_has_the_values_of_the_command_line(
-    client: millgrid.DevClient, text: str, expected: str | None
-) -> None:
-    ran = command_line(client, "run", "-q", "-n", "--cpus", "0.25", f"--sweep=x={text}", "--", "echo", "{x}")
-    if expected is None:
-        assert ran.returncode == 2
-        with pytest.raises(millgrid.InvalidArgument):
-            _sweeps.values("x", text)
-    else:
-        assert " ".join(line.split()[-1] for line in sorted(ran.stdout.splitlines())) == expected, ran.stderr
-        assert " ".join(map(str, _sweeps.values("x", text))) == expected
 
 
 def test_a_data_frame_gives_its_rows_and_an_empty_input_is_refused(client: millgrid.Client) -> None:

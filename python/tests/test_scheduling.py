@@ -8,7 +8,6 @@ from typing import Any
 
 import millgrid
 import pytest
-from millgrid._when import timestamp
 
 UTC = datetime.timezone.utc
 
@@ -75,8 +74,3 @@ def test_a_wrong_option_is_named(client: millgrid.DevClient, options: Any, field
     with pytest.raises(millgrid.InvalidArgument) as raised:
         client.submit(["true"], **options)
     assert raised.value.field == field
-
-
-@pytest.mark.parametrize("text", ["2027-07-04T04:00Z", "2027-07-04 06:00+02:00", "2027-07-04T06:00[Europe/Berlin]"])
-def test_times_are_read_as_on_the_command_line(text: str) -> None:
-    assert timestamp("at", text).ToDatetime(UTC) == datetime.datetime(2027, 7, 4, 4, tzinfo=UTC)

@@ -67,36 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn arrays_are_ranges_steps_and_lists() {
-        let range = |first, last, step| IndexRange { first, last, step };
-        let table = [
-            ("0-9", Some((vec![range(0, 9, 1)], None))),
-            ("10", Some((vec![range(10, 10, 1)], None))),
-            ("0-100:10,7%4", Some((vec![range(0, 100, 10), range(7, 7, 1)], Some(4)))),
-            ("0-99999999", Some((vec![range(0, 99_999_999, 1)], None))),
-            ("0-100000000", None),
-            ("", None),
-            ("%5", None),
-            ("0-9%0", None),
-            ("0-9%", None),
-            ("0-9%2%3", None),
-            ("0-9%2,10", None),
-            ("9-0", None),
-            ("0-9,5", None),
-            ("0-9:0", None),
-            ("0-9:", None),
-            ("-1", None),
-            ("1-", None),
-            ("a-b", None),
-            ("1,,2", None),
-            ("0--5", None),
-            ("+1", None),
-            ("99999999999999999999", None),
-        ];
-        for (text, expected) in table {
-            let parsed = parse(text).ok().map(|array| (array.ranges, array.max_running));
-            assert_eq!(parsed, expected, "{text:?}");
-        }
+    fn a_repeated_index_is_named() {
         assert!(parse("0-9,5").unwrap_err().to_string().contains('5'));
     }
 }

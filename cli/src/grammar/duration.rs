@@ -81,31 +81,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_need_a_unit_or_a_clock() {
-        let table = [
-            ("90s", Some(90)),
-            ("1h30m", Some(5400)),
-            ("2d", Some(172_800)),
-            ("00:01:30", Some(90)),
-            ("1-00:00:01", Some(86_401)),
-            ("30:00:00", Some(108_000)),
-            ("90", None),
-            ("0s", None),
-            ("00:00:00", None),
-            ("-1s", None),
-            ("1:30", None),
-            ("00:61:00", None),
-            ("1h-30m", None),
-            ("soon", None),
-            ("", None),
-            ("9999999d", None),
-        ];
-        for (text, expected) in table {
-            assert_eq!(parse(text).ok(), expected.map(Duration::from_secs), "{text:?}");
-        }
-    }
-
-    #[test]
     fn what_is_written_exactly_is_read_as_the_same() {
         let table =
             [(200, "200ms"), (90_000, "1m30s"), (7_200_000, "2h"), (172_800_001, "2d1ms"), (5_400_000, "1h30m")];

@@ -9,7 +9,7 @@ pub fn parse(text: &str) -> Result<Timestamp, Malformed> {
     relative_to(text, &ZonedDateTime::now())
 }
 
-fn relative_to(text: &str, now: &ZonedDateTime) -> Result<Timestamp, Malformed> {
+pub(super) fn relative_to(text: &str, now: &ZonedDateTime) -> Result<Timestamp, Malformed> {
     let local =
         |time: civil::DateTime| time.to_zoned_datetime(now.time_zone().clone()).ok().map(|time| time.timestamp());
     let found = if text == "now" {
@@ -38,34 +38,4 @@ pub fn next(time: civil::Time, now: &ZonedDateTime) -> Option<Timestamp> {
 /// Converts a point in time to the API's type, whose nanoseconds are never negative.
 pub fn proto_time(time: Timestamp) -> prost_types::Timestamp {
     prost_types::Timestamp { seconds: time.as_second(), nanos: time.subsec_nanosecond() }.normalized()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_time_is_absolute_local_or_a_delay() {
-        let now: ZonedDateTime = "2027-01-03T10:30:00+01:00[+01:00]".parse().unwrap();
-        for (text, expected) in [
-            ("2027-01-04T06:00Z", Some("2027-01-04T06:00:00Z")),
-            ("2027-01-04T06:00:30-05:00", Some("2027-01-04T11:00:30Z")),
-            ("2027-07-04T06:00[Europe/Berlin]", Some("2027-07-04T04:00:00Z")),
-            ("2027-01-04 06:00", Some("2027-01-04T05:00:00Z")),
-            ("2027-01-04", Some("2027-01-03T23:00:00Z")),
-            ("16:00", Some("2027-01-03T15:00:00Z")),
-            ("06:00", Some("2027-01-04T05:00:00Z")),
-            ("+2h", Some("2027-01-03T11:30:00Z")),
-            ("now", Some("2027-01-03T09:30:00Z")),
-            ("2h", None),
-            ("+2", None),
-            ("2027", None),
-            ("25:00", None),
-            ("2027-02-30", None),
-            ("2027-07-04T06:00[Europe/Nowhere]", None),
-            ("", None),
-        ] {
-            assert_eq!(relative_to(text, &now).ok().map(|time| time.to_string()).as_deref(), expected, "{text:?}");
-        }
-    }
 }

@@ -79,35 +79,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn constraints_name_a_label_and_its_values() {
-        let constraint_of = |label: &str, values: &[&str], negated| {
-            let values = values.iter().map(|value| (*value).to_owned()).collect();
-            Some(Constraint { label: label.to_owned(), values, negated, ..Constraint::default() })
-        };
-        for (text, expected) in [
-            ("zone=a", constraint_of("zone", &["a"], false)),
-            ("zone=a,b", constraint_of("zone", &["a", "b"], false)),
-            ("zone!=a,b", constraint_of("zone", &["a", "b"], true)),
-            ("gpu", constraint_of("gpu", &[], false)),
-            ("!gpu", constraint_of("gpu", &[], true)),
-            ("own.label-1=x=y", constraint_of("own.label-1", &["x=y"], false)),
-            ("", None),
-            ("!", None),
-            ("=a", None),
-            ("!=a", None),
-            ("zone=", None),
-            ("zone=a,", None),
-            ("zone,arch", None),
-            ("!zone=a", None),
-            ("!!zone", None),
-            ("a b=c", None),
-        ] {
-            assert_eq!(constraint(text).ok(), expected, "{text:?}");
-        }
-        assert!(constraint(&format!("zone={}", vec!["a"; 65].join(","))).is_err());
-    }
-
-    #[test]
     fn alternatives_are_whole() {
         let resources_of =
             |cpu_milli, memory_mib, gpus, scratch_gib| Some(Resources { cpu_milli, memory_mib, gpus, scratch_gib });

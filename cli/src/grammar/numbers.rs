@@ -150,21 +150,14 @@ mod tests {
         for text in ["none", "0"] {
             assert_eq!(limit::<u32>(text), Ok(0));
             assert_eq!((cpu_limit(text), memory_limit(text)), (Ok(0), Ok(0)));
-            assert_eq!(time_limit(text), Ok(Duration::ZERO));
         }
         assert_eq!(limit::<u32>("50"), Ok(50));
         assert_eq!((cpu_limit("0.5"), memory_limit("8G")), (Ok(500), Ok(8192)));
-        assert_eq!(time_limit("2h"), Ok(Duration::from_secs(7200)));
         for text in ["", "None", "-1", "+1", "1.5", "4294967296", "many"] {
             assert!(limit::<u32>(text).is_err(), "{text:?}");
         }
-        for text in ["0", "0s", "00:00:00"] {
-            assert_eq!(span(text), Ok(Duration::ZERO), "{text:?}");
-        }
-        assert_eq!(span("7d"), Ok(Duration::from_secs(7 * 86_400)));
-        assert!(span("none").is_err() && span("7").is_err());
         assert_eq!((count("0"), count("1000000")), (Ok(0), Ok(1_000_000)));
         assert!(count("none").is_err() && count("-1").is_err());
-        assert!(time_limit("2").is_err() && memory_limit("8").is_err() && cpu_limit("-1").is_err());
+        assert!(memory_limit("8").is_err() && cpu_limit("-1").is_err());
     }
 }

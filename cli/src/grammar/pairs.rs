@@ -65,6 +65,5 @@ mod tests {
         assert_eq!(variable("K"), Ok(Variable::Copied("K".to_owned())));
         assert_eq!(secret("DB=ssm:/lab/db"), Ok(("DB".to_owned(), "ssm:/lab/db".to_owned())));
         assert!(secret("DB").is_err() && secret("DB=hunter2").is_err() && secret("1=file:x").is_err());
-        assert!(variable("1K=V").is_err() && variable("").is_err() && variable("A B=1").is_err());
     }
 }

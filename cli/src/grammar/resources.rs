@@ -49,64 +49,10 @@ fn bytes(text: &str) -> Result<u64, Malformed> {
 mod tests {
     use super::*;
 
-    fn check<T: PartialEq + std::fmt::Debug>(parse: fn(&str) -> Result<T, Malformed>, table: &[(&str, Option<T>)]) {
-        for (text, expected) in table {
-            assert_eq!(parse(text).ok().as_ref(), expected.as_ref(), "{text:?}");
-        }
-    }
-
-    #[test]
-    fn cpus_are_decimals_from_a_thousandth_on() {
-        check(
-            cpu_milli,
-            &[
-                ("1", Some(1000)),
-                ("0.5", Some(500)),
-                ("0.001", Some(1)),
-                ("1.0005", Some(1001)),
-                ("1000000", Some(1_000_000_000)),
-                ("1000001", None),
-                ("0", None),
-                ("0.0", None),
-                ("0.0001", None),
-                ("-1", None),
-                ("+1", None),
-                ("1e3", None),
-                ("1,5", None),
-                ("four", None),
-                ("NaN", None),
-                (".5", None),
-                ("", None),
-                ("99999999999999999999999", None),
-            ],
-        );
-    }
-
     #[test]
     fn sizes_need_a_unit_and_are_rounded_up() {
-        check(
-            mib,
-            &[
-                ("8G", Some(8192)),
-                ("8Gi", Some(8192)),
-                ("1.5G", Some(1536)),
-                ("1K", Some(1)),
-                ("1025K", Some(2)),
-                ("512m", Some(512)),
-                ("4096T", Some(4096 << 20)),
-                ("4097T", None),
-                ("8", None),
-                ("8GB", Some(8192)),
-                ("8GiB", Some(8192)),
-                ("0G", None),
-                ("-1G", None),
-                ("G", None),
-                ("1 G", None),
-                ("1é", None),
-                ("", None),
-            ],
-        );
-        check(gib, &[("50G", Some(50)), ("1M", Some(1)), ("1T", Some(1024))]);
+        assert_eq!(["1.5G", "1K", "1025K"].map(mib), [Ok(1536), Ok(1), Ok(2)]);
+        assert_eq!(["50G", "1M", "1T"].map(gib), [Ok(50), Ok(1), Ok(1024)]);
         assert!(mib("8").unwrap_err().to_string().contains("unit"));
     }
 }

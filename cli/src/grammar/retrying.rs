@@ -118,76 +118,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn causes_are_a_list_and_codes_stand_behind_theirs() {
-        let rule = |cause: Cause, codes: &[u32]| RetryRule {
-            cause: cause.into(),
-            exit_codes: codes.to_vec(),
-            ..RetryRule::default()
-        };
-        let table = [
-            ("exit_code=75,76", Some(vec![rule(Cause::ExitCode, &[75, 76])])),
-            ("exit_code", Some(vec![rule(Cause::ExitCode, &[])])),
-            (
-                "time_limit,exit_code=75,76,signal",
-                Some(vec![rule(Cause::TimeLimit, &[]), rule(Cause::ExitCode, &[75, 76]), rule(Cause::Signal, &[])]),
-            ),
-            ("out_of_memory", Some(vec![rule(Cause::OutOfMemory, &[])])),
-            ("exit_code=0", None),
-            ("exit_code=256", None),
-            ("exit_code=", None),
-            ("exit_code=-1", None),
-            ("exit_code=x", None),
-            ("exit_code,75", None),
-            ("75", None),
-            ("signal=9", None),
-            ("signal,9", None),
-            ("worker_lost", None),
-            ("time-limit", None),
-            ("", None),
-            ("signal,", None),
-        ];
-        for (text, expected) in table {
-            assert_eq!(retry_on(text).ok().map(|on| on.0), expected, "{text:?}");
-        }
+    fn exit_codes_are_limited_and_a_lost_worker_needs_no_rule() {
         let many: Vec<String> = (1..=65).map(|code| code.to_string()).collect();
         assert!(retry_on(&format!("exit_code={}", many.join(","))).is_err());
         assert!(retry_on("worker_lost").unwrap_err().to_string().contains("tried again anyway"));
-    }
-
-    #[test]
-    fn spans_of_back_off_rise() {
-        let seconds = |min, max| Some(Backoff { min: Duration::from_secs(min), max: Duration::from_secs(max) });
-        for (text, expected) in [
-            ("30s..10m", seconds(30, 600)),
-            ("5s", seconds(5, 5)),
-            ("10m..30s", None),
-            ("30..10m", None),
-            ("30s..", None),
-            ("..10m", None),
-            ("1s..2d", None),
-            ("", None),
-        ] {
-            assert_eq!(backoff(text).ok(), expected, "{text:?}");
-        }
-    }
-
-    #[test]
-    fn memory_grows_by_a_factor_up_to_a_size() {
-        for (text, expected) in [
-            ("1.5..32G", Some((1500, 32 << 10))),
-            ("2", Some((2000, 0))),
-            ("1.25", Some((1250, 0))),
-            ("1", None),
-            ("0.5", None),
-            ("101", None),
-            ("1.5..", None),
-            ("1.5..32", None),
-            ("1.5..2..3", None),
-            ("x", None),
-            ("-2", None),
-        ] {
-            let found = growth(text).ok().map(|growth| (growth.factor_milli, growth.max_mib));
-            assert_eq!(found, expected, "{text:?}");
-        }
     }
 }

@@ -227,52 +227,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_those_of_the_manual() {
-        let minutes = |minutes: u64| Some(Some(Duration::from_secs(minutes * 60)));
-        for (text, expected) in [
-            ("90", minutes(90)),
-            ("90:00", minutes(90)),
-            ("1:30", minutes(2)),
-            ("0:30", minutes(1)),
-            ("01:30:00", minutes(90)),
-            ("00:00:01", minutes(1)),
-            ("2-12", minutes(60 * 60)),
-            ("2-12:30", minutes(60 * 60 + 30)),
-            ("1-00:00:00", minutes(24 * 60)),
-            ("0", Some(None)),
-            ("0:00:00", Some(None)),
-            ("UNLIMITED", Some(None)),
-            ("1-", None),
-            ("-5", None),
-            ("1h", None),
-            ("1:2:3:4", None),
-            ("1-1:2:3:4", None),
-            ("1.5", None),
-            ("", None),
-            ("999999999-999999999", None),
-        ] {
-            assert_eq!(time_limit(text).ok(), expected, "{text:?}");
-        }
-    }
-
-    #[test]
-    fn memory_is_in_megabytes_without_a_unit() {
-        for (text, expected) in [
-            ("200", Some(Some(200))),
-            ("4G", Some(Some(4096))),
-            ("1GB", Some(Some(1024))),
-            ("954M", Some(Some(954))),
-            ("2048K", Some(Some(2))),
-            ("0", Some(None)),
-            ("0G", Some(None)),
-            ("", None),
-            ("much", None),
-        ] {
-            assert_eq!(mib(text).ok(), expected, "{text:?}");
-        }
-    }
-
-    #[test]
     fn gpus_and_signals_are_read_as_there() {
         let words = |gpus: Gpus| format!("{} {}", gpus.count, gpus.model.as_deref().unwrap_or("any"));
         for (text, expected) in [
@@ -313,26 +267,6 @@ mod tests {
             ("0", None),
         ] {
             assert_eq!(selector(text).ok().map(|selector| selector.to_string()).as_deref(), expected, "{text:?}");
-        }
-    }
-
-    #[test]
-    fn dependencies_name_several_jobs_each() {
-        let jobs = dependencies("afterok:41:42,afterany:43,AFTERNOTOK:44,aftercorr:45").unwrap();
-        let id = JobRef::Id;
-        let expected = [
-            (After::Success, id(41)),
-            (After::Success, id(42)),
-            (After::Any, id(43)),
-            (After::Failure, id(44)),
-            (After::Element, id(45)),
-        ];
-        assert_eq!(jobs.jobs, expected);
-        assert!(!jobs.singleton && dependencies("afterok:41,singleton").unwrap().singleton);
-        for text in
-            ["afterok:1000000420015925", "after:41", "afterok:41?afterok:42", "afterok", "afterok:41_3", "afterok:", ""]
-        {
-            assert!(dependencies(text).is_err(), "{text:?}");
         }
     }
 }

@@ -172,13 +172,9 @@ mod tests {
     #[test]
     fn inputs_are_split_at_the_last_colon_behind_the_scheme() {
         check_input("s3://b/in/{index}.fq:reads.fq", Some(("s3://b/in/{index}.fq", "reads.fq")));
-        check_input("s3://b/in/x.fq", Some(("s3://b/in/x.fq", "x.fq")));
         check_input("s3://b/a:b/c:d/e", Some(("s3://b/a:b/c", "d/e")));
-        check_input("s3://b/dir/", Some(("s3://b/dir/", "dir")));
         check_input("s3://b/dir/:in", Some(("s3://b/dir/", "in")));
-        check_input("job:41/res/x.txt", Some(("job:41/res/x.txt", "x.txt")));
         check_input("job:41.7/x.txt:y", Some(("job:41.7/x.txt", "y")));
-        check_input("job:41.{index}/x.txt", Some(("job:41.{index}/x.txt", "x.txt")));
         check_input("{row.fastq}:reads.fq", Some(("{row.fastq}", "reads.fq")));
         check_input("{line}/x:y", Some(("{line}/x", "y")));
         check_input("{{line}}:y", Some(("{{line}}", "y")));
@@ -186,42 +182,16 @@ mod tests {
         check_input(&web, Some((&web, "y.gz")));
         check_input(&format!("{web}:z"), Some((&web, "z")));
         check_input("https://x/{a}#sha256={b}:z", Some(("https://x/{a}#sha256={b}", "z")));
-        check_input("../data/x.csv", Some(("../data/x.csv", "x.csv")));
         check_input("/data/x.csv:in/y.csv", Some(("/data/x.csv", "in/y.csv")));
-        for text in [
-            "",
-            ":x",
-            "s3://",
-            "s3://b",
-            "s3:///k",
-            "s3://b/k:/abs",
-            "s3://b/k:../up",
-            "s3://b/k:a/../../b",
-            "http://x/y",
-            "https://x/y",
-            "https://x/y#sha256=12:z",
-            "job:/x",
-            "job:41",
-            "job:x/y",
-            "job:41/../x",
-            "job:41.x/y",
-            "x:..",
-            "..",
-            "{row.fastq}",
-        ] {
+        for text in
+            [":x", "s3://b/k:/abs", "s3://b/k:../up", "s3://b/k:a/../../b", "https://x/y#sha256=12:z", "x:..", ".."]
+        {
             check_input(text, None);
         }
     }
 
     #[test]
     fn outputs_are_split_at_the_first_bucket() {
-        let parsed = output("res/*.bam=s3://b/out/{job}/{index}/").unwrap();
-        assert_eq!((parsed.glob.as_str(), parsed.prefix.as_str()), ("res/*.bam", "s3://b/out/{job}/{index}/"));
         assert_eq!(output("a=b=s3://c/d=s3://e").unwrap().glob, "a=b");
-        for text in
-            ["", "x", "=s3://b/", "x=s3://", "x=/tmp", "/abs=s3://b/", "../x=s3://b/", "a/../b=s3://b/", "[=s3://b/"]
-        {
-            assert!(output(text).is_err(), "{text:?}");
-        }
     }
 }

@@ -108,48 +108,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_ranges_words_or_json() {
-        for (text, expected) in [
-            ("x=0..3", Some("0 1 2 3")),
-            ("x=0..10:5", Some("0 5 10")),
-            ("x=0..9:4", Some("0 4 8")),
-            ("x=-1..1", Some("-1 0 1")),
-            ("x=0..1:0.25", Some("0 0.25 0.5 0.75 1")),
-            ("x=-0.1..0.1:0.1", Some("-0.1 0 0.1")),
-            ("x=008..011", Some(r#""008" "009" "010" "011""#)),
-            ("x=08..100:46", Some(r#""008" "054" "100""#)),
-            ("x=1e-4..3e-4:1e-4", Some("1e-4 2e-4 3e-4")),
-            ("x=5e-4..1.5e-3:2.5e-4", Some("5e-4 7.5e-4 10e-4 12.5e-4 15e-4")),
-            ("x=0..2e3:1e3", Some("0 1e3 2e3")),
-            ("x=[3.10, 1e-4, 123456789012345678901234]", Some("3.10 1e-4 123456789012345678901234")),
-            ("x=1e-4..3e-4", None),
-            ("x=0.1..0.5", None),
-            ("x=1e-40..1e40:1", None),
-            ("x=7", Some("7")),
-            ("x=0.1,0.10,1e-3,auto,007", Some(r#"0.1 "0.10" "1e-3" "auto" "007""#)),
-            ("x=a=b", Some(r#""a=b""#)),
-            ("x=../a,../b", Some(r#""../a" "../b""#)),
-            (r#"x=[1, "", {"a":2}, null]"#, Some(r#"1 "" {"a":2} null"#)),
-            ("x", None),
-            ("x=", None),
-            ("x=a,,b", None),
-            ("x=[]", None),
-            ("x=[1", None),
-            ("x=9..0", None),
-            ("x=0..9:0", None),
-            ("x=0..9:-1", None),
-            ("x=0..x", None),
-            ("x=0..9,12", None),
-            ("=1", None),
-            ("index=1", None),
-            ("a b=1", None),
-            ("1st=1", None),
-        ] {
-            let values = axis(text).ok().map(|axis| axis.values);
-            let words =
-                values.map(|values| (0..values.count()).map(|at| values.json(at)).collect::<Vec<_>>().join(" "));
-            assert_eq!(words.as_deref(), expected, "{text}");
+    fn an_axis_has_a_valid_name_and_any_number_of_values() {
+        for text in ["x", "=1", "index=1", "a b=1", "1st=1"] {
+            assert!(axis(text).is_err(), "{text}");
         }
+        assert_eq!(axis("x=a=b").unwrap().values.json(0), r#""a=b""#);
         assert_eq!(axis("x=0..99999999999").unwrap().values.count(), 100_000_000_000);
     }
 }

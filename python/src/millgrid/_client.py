@@ -300,7 +300,8 @@ class Client:
     def backfill_schedule(self, name: str, start: When, end: When) -> Schedule:
         """Runs the past slots from `start` to `end`, both included and at most 1,000, one after another."""
         request = schedules.BackfillScheduleRequest(
-            request_id=request_id(), name=name, start_time=timestamp("start", start), end_time=timestamp("end", end)
+            request_id=request_id(), name=name,
+            start_time=timestamp("start", start, past=True), end_time=timestamp("end", end, past=True),
         )
         return Schedule.of(self._grid.call(BACKFILL_SCHEDULE, request))
 

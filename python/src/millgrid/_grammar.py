@@ -20,10 +20,14 @@ MAX_INDEX = (1 << 53) - 1
 #: Bytes of one job's spec, its script included.
 MAX_SPEC_BYTES = 256 << 10
 _SHIFTS = {"k": 10, "ki": 10, "m": 20, "mi": 20, "g": 30, "gi": 30, "t": 40, "ti": 40}
-_UNITS = {
-    "ns": 1, "us": 10**3, "ms": 10**6, "s": 10**9, "sec": 10**9, "m": 60 * 10**9, "min": 60 * 10**9,
-    "h": 3600 * 10**9, "d": 86_400 * 10**9, "w": 7 * 86_400 * 10**9,
-}  # fmt: skip
+#: Nanoseconds by unit. A month has 30.44 days, and a year 365.25.
+_UNITS = {name: nanos for names, nanos in {
+    "ns nsec nanos": 1, "us µs usec": 10**3, "ms msec millis": 10**6, "s sec secs second seconds": 10**9,
+    "m min mins minute minutes": 60 * 10**9, "h hr hrs hour hours": 3600 * 10**9, "d day days": 86_400 * 10**9,
+    "w wk wks week weeks": 604_800 * 10**9, "M month months": 2_630_016 * 10**9,
+    "y yr yrs year years": 31_557_600 * 10**9,
+}.items() for name in names.split()}  # fmt: skip
+_TERM = re.compile(r"(\d[\d\s]*(?:\.\s*\d[\d\s]*)?)([A-Za-zµ]+)")
 #: `{{name}}`, which stands for `{name}`, or a placeholder; every other brace stays as it is written.
 _PLACEHOLDER = re.compile(r"\{\{[A-Za-z_][A-Za-z0-9_.]*\}\}|(?<!\$)\{([A-Za-z_][A-Za-z0-9_.]*)\}")
 _BARE = re.compile(r"(?<!\$)(\{[A-Za-z_][A-Za-z0-9_.]*\})")
@@ -86,25 +90,33 @@ def _bytes(field: str, text: str) -> int:
     return size
 
 
-def duration(field: str, value: str | datetime.timedelta) -> Duration:
-    """A span above zero: `90s`, `1h30m`, `2d`, `[D-]HH:MM:SS`, or a timedelta."""
+def duration(field: str, value: str | datetime.timedelta, *, or_zero: bool = False) -> Duration:
+    """A span above zero, unless `or_zero`: `90s`, `1h30m`, `1.5h`, `2days`, `[D-]HH:MM:SS`, or a timedelta."""
     hint = "write a time such as `90s`, `1h30m`, `2d` or `1-12:00:00`, or give a timedelta"
     if isinstance(value, datetime.timedelta):
         nanos = (value // datetime.timedelta(microseconds=1)) * 1000
     elif not isinstance(value, str):
         raise refuse(field, f"{value!r} needs a unit", hint)
-    elif clock := re.fullmatch(r"(?:(\d{1,6})-)?(\d{1,6}):([0-5]?\d):([0-5]?\d)", value):
+    elif value == "0":
+        nanos = 0
+    elif clock := re.fullmatch(r"(?:(\d{1,6})-)?(\d{1,6}):0{0,4}([0-5]?\d):0{0,4}([0-5]?\d)", value):
         days, hours, minutes, seconds = (int(part or 0) for part in clock.groups())
         nanos = (((days * 24 + hours) * 60 + minutes) * 60 + seconds) * 10**9
     else:
-        parts = re.findall(r"(\d+)\s*([a-z]+)", value)
-        whole = re.sub(r"(\d+)\s*([a-z]+)", "", value).strip()
-        if not parts or whole or any(unit not in _UNITS for _, unit in parts):
+        parts = [(Fraction("".join(count.split())), _UNITS.get(unit, 0)) for count, unit in _TERM.findall(value)]
+        # A fraction must come to whole nanoseconds, and from hours up to whole seconds.
+        exact = all(unit and count * unit % (10**9 if unit >= _UNITS["h"] else 1) == 0 for count, unit in parts)
+        if not parts or not exact or _TERM.sub("", value).strip():
             raise refuse(field, f"`{value}` is not a time", hint)
-        nanos = sum(int(count) * _UNITS[unit] for count, unit in parts)
-    if not 0 < nanos <= 100 * 366 * 86_400 * 10**9:
+        nanos = int(sum(count * unit for count, unit in parts))
+    if not (0 if or_zero else 1) <= nanos <= 100 * 366 * 86_400 * 10**9:
         raise refuse(field, f"`{value}` is not above zero and below a hundred years", hint)
     return Duration(seconds=nanos // 10**9, nanos=nanos % 10**9)
+
+
+def time_limit(field: str, value: str | datetime.timedelta) -> Duration:
+    """A new time limit; zero for `none` and `0`, which lift it."""
+    return Duration() if value in ("none", "0") else duration(field, value)
 
 
 def array(field: str, value: str | int | range) -> tuple[list[jobs.IndexRange], int]:
@@ -118,7 +130,7 @@ def array(field: str, value: str | int | range) -> tuple[list[jobs.IndexRange], 
             raise refuse(field, f"{value!r} is empty or runs backwards", "give at least one index, e.g. `range(10)`")
         return _checked(field, [_range(field, value[0], value[-1], value.step)]), 0
     text, _, limit = value.partition("%")
-    if "%" in value and not (re.fullmatch(r"\d+", limit) and int(limit) > 0):
+    if "%" in value and not (re.fullmatch(r"\+?\d+", limit) and 0 < int(limit)):
         raise refuse(field, "the number after `%` is how many tasks may run at once", "e.g. `0-999%50`")
     ranges = []
     for part in text.split(","):
@@ -183,11 +195,11 @@ def resources(field: str, asked: Mapping[str, object]) -> jobs.Resources:
 
 
 def retry_rules(field: str, asked: Iterable[str | int]) -> list[jobs.RetryRule]:
-    """Causes, and exit codes as numbers: `["signal", "exit_code=75", 76]`."""
+    """Causes, and exit codes as numbers: `["signal", "exit_code=75", 76]`, or `["exit_code=75,76,signal"]`."""
     rules: list[jobs.RetryRule] = []
     codes: list[int] = []
-    for one in asked:
-        name, _, code = str(one).partition("=")
+    for one in (word for text in asked for word in re.split(r",(?!\d)", str(text))):
+        name, _, code = one.partition("=")
         if name.isdigit():
             name, code = "exit_code", name
         if name not in _CAUSES or (code and name != "exit_code"):
@@ -195,9 +207,9 @@ def retry_rules(field: str, asked: Iterable[str | int]) -> list[jobs.RetryRule]:
             raise refuse(field, f"`{one}` can't be retried by a rule", f"expected one of {known}; attempts that the "
                          "grid loses are always retried")
         if code:
-            if not (code.isdigit() and 1 <= int(code) <= 255):
+            if not all(word.isdigit() and 1 <= int(word) <= 255 for word in code.split(",")):
                 raise refuse(field, f"{code} is not the exit code of a failure", "use an exit code from 1 to 255")
-            codes.append(int(code))
+            codes.extend(map(int, code.split(",")))
         else:
             rules.append(jobs.RetryRule(cause=_CAUSES[name]))
     return ([jobs.RetryRule(cause=jobs.CAUSE_EXIT_CODE, exit_codes=codes)] if codes else []) + rules
@@ -216,7 +228,7 @@ def growth(field: str, text: str | float) -> tuple[int, int]:
     """Parses `1.5..32G`, or the factor alone: thousandths, and MiB or 0."""
     factor, dots, most = str(text).partition("..")
     number = _decimal(factor)
-    if number is None or not Fraction(1001, 1000) <= number <= 100 or (dots and not most):
+    if number is None or not 1 < number <= 100 or (dots and not most):
         raise refuse(field, f"`{text}` needs a factor above 1 and up to 100", "write e.g. `1.5` or `1.5..32G`")
     return math.ceil(number * 1000), mib(field, most) if dots else 0
 

@@ -31,7 +31,6 @@ from ._wire import (
     REQUEUE_JOB,
     RETRY_JOB,
     SET_JOB,
-    Duration,
     jobs,
     request_id,
 )
@@ -353,7 +352,7 @@ class Job:
             request_id=request_id(), job_id=self.id, ranges=_selection(indexes), reason=reason, cascade=cascade
         )
         if grace is not None:
-            request.grace.CopyFrom(Duration() if not grace or grace in ("0", "0s") else grammar.duration("grace", grace))
+            request.grace.CopyFrom(grammar.duration("grace", grace or "0", or_zero=True))
         return self._client._grid.call(CANCEL_JOB, request).cancelled
 
     def retry(
@@ -422,7 +421,7 @@ class Job:
             (request.total_time_limit, total_time),
         ):
             if value is not None:
-                limit.CopyFrom(Duration() if value == "none" else grammar.duration("time", value))
+                limit.CopyFrom(grammar.time_limit("time", value))
         self._client._grid.call(SET_JOB, request)
         return self
 

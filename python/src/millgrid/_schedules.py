@@ -8,7 +8,7 @@ from typing import Literal
 
 from ._grammar import duration, refuse
 from ._views import _Html, moment, word
-from ._wire import Duration, jobs, schedules
+from ._wire import jobs, schedules
 
 Overlap = Literal["skip", "queue", "replace", "allow"]
 
@@ -101,6 +101,5 @@ def set_request(
         raise refuse("overlap", f"`{overlap}` is not an overlap rule", f"expected one of {', '.join(_OVERLAPS)}")
     request = schedules.SetScheduleRequest(name=name, cron=cron, tz=tz, overlap=_OVERLAPS[overlap])
     if catch_up is not None:
-        is_zero = catch_up in ("0", "0s", datetime.timedelta())
-        request.catch_up.CopyFrom(Duration() if is_zero else duration("catch_up", catch_up))
+        request.catch_up.CopyFrom(duration("catch_up", catch_up, or_zero=True))
     return request

@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from ._calls.payload import CallOptions, function_name
+from ._features import constraints
 from ._grammar import refuse
 
 #: Parameters that are only renamed, listed without `slurm_`.
@@ -19,7 +20,7 @@ _RENAMED = {
 _LABELS = ("account", "comment", "qos", "wckey")
 #: Parameters that can only be 1.
 _ONE = ("nodes", "tasks_per_node", "ntasks_per_node")
-_DEPENDENCIES = {"afterok": "after", "afterany": "after_any", "afternotok": "after_failed"}
+_DEPENDENCIES = {"afterok": "after", "afterany": "after_any", "afternotok": "after_failed", "aftercorr": "after_element"}
 #: Options of other executors, which submitit passes over as well.
 _OTHERS = ("local_", "debug_")
 
@@ -48,7 +49,7 @@ def converted(parameters: Mapping[str, Any]) -> dict[str, Any]:
         elif name in _LABELS:
             options["labels"] = {**options.get("labels", {}), name: str(value)}
         elif name == "constraint":
-            options["constraints"] = [word.strip() for word in str(value).split("&")]
+            options["constraints"] = constraints(given, str(value))
         elif name == "signal_delay_s":
             options["grace"] = f"{value}s"
         elif name == "dependency":
@@ -69,10 +70,18 @@ def converted(parameters: Mapping[str, Any]) -> dict[str, Any]:
     return options
 
 
-def _time(value: Any) -> str:
-    """Converts a time given in minutes or in Slurm's format."""
+def _time(value: Any) -> str | None:
+    """Converts a time given in minutes or in Slurm's format; `None` is no limit."""
     text = str(value)
-    return f"{round(float(text) * 60)}s" if re.fullmatch(r"\d+(\.\d*)?", text) else text
+    if re.fullmatch(r"(?i)unlimited|infinite|-1|(0+-)?0+(:0+){0,2}", text):
+        return None
+    if found := re.fullmatch(r"(?:(\d+)-)?(\d+(?::\d+){0,2})", text):
+        counts = found[2].split(":")
+        if not found[1] and len(counts) < 3:
+            minutes, _, seconds = text.partition(":")
+            return f"{int(minutes) + (int(seconds or 0) + 59) // 60}m"
+        return f"{found[1] or 0}d" + "".join(count + unit for count, unit in zip(counts, "hms"))
+    return f"{round(float(text) * 60)}s" if re.fullmatch(r"\d+\.\d*", text) else text
 
 
 def _mem(value: Any) -> str:
@@ -84,9 +93,9 @@ def _mem(value: Any) -> str:
 def _dependencies(field: str, text: str) -> dict[str, list[int]]:
     found: dict[str, list[int]] = {}
     for one in text.split(","):
-        condition, *numbers = one.split(":")
+        condition, *numbers = ["afterany", one] if one.isdigit() else one.lower().split(":")
         if condition not in _DEPENDENCIES or not numbers or not all(number.isdigit() for number in numbers):
-            raise refuse(field, f"`{one}` can't be meant", "write `afterok:41:42`, afterany or afternotok")
+            raise refuse(field, f"`{one}` can't be meant", "write `afterok:41:42`, afterany, afternotok or aftercorr")
         found.setdefault(_DEPENDENCIES[condition], []).extend(map(int, numbers))
     return found
 

@@ -18,7 +18,7 @@ from ._wire import jobs
 BUILT_IN = ("index", "job", "attempt", "task.id")
 #: The placeholders that only the jobs of a schedule have.
 OF_SLOT = ("slot", "slot.date")
-_NUMBER = r"-?[0-9]{1,15}(?:\.[0-9]{1,9})?(?:[eE][-+]?[0-9]{1,2})?"
+_NUMBER = r"-?[0-9]{1,15}(?:\.[0-9]{1,9})?(?:[eE][-+]?0*(?:1[01][0-9]|12[0-7]|[0-9]{1,2}))?"
 #: From a warning here to the caller of `Client.submit`.
 _CALLER = 4
 
@@ -39,7 +39,7 @@ def values(name: str, given: Iterable[Any]) -> list[Any]:
         except ValueError as error:
             raise refuse("sweep", f"`{given}` is not a JSON list: {error}") from None
     if re.match(rf"{_NUMBER}\.\.", given):
-        return [_word(word) for word in _range(given)]
+        return _range(given)
     words = given.split(",")
     if len(words) == 1:
         if len(given) > 1:
@@ -57,7 +57,7 @@ def _word(text: str) -> int | float | str:
     return float(text) if re.fullmatch(_NUMBER, text) and repr(float(text)) == text else text
 
 
-def _range(text: str) -> list[str]:
+def _range(text: str) -> list[int | float | str]:
     found = re.fullmatch(rf"({_NUMBER})\.\.({_NUMBER})(?::({_NUMBER}))?", text)
     if found is None:
         raise refuse("sweep", f"`{text}` is not a range", "write `0..9`, `0..100:10` or `0..1:0.1`")
@@ -69,16 +69,16 @@ def _range(text: str) -> list[str]:
     if found[3] is None and (exponent or 0 < last - first < 1):
         raise refuse("sweep", f"the range `{text}` needs a step", "write e.g. `0.1..0.5:0.1` or `1e-4..3e-4:1e-4`")
     with localcontext() as context:
-        context.prec = 250
+        context.prec = 300
         if (count := int((last - first) // step) + 1) > MAX_ARRAY_TASKS:
             raise refuse("sweep", f"`{text}` has {count} values, and the limit is {MAX_ARRAY_TASKS}")
         numbers = (first + step * position for position in range(count))
         if exponent:
             power = int(exponent[1])
-            return [f"{number.scaleb(-power).normalize():f}e{power}" if number else "0" for number in numbers]
+            return [_word(f"{number.scaleb(-power).normalize():f}e{power}") if number else 0 for number in numbers]
         padded = re.fullmatch(r"[0-9]+\.\.[0-9]+(:[0-9]+)?", text) and any(re.match("0.", bound) for bound in bounds)
-        width = max(map(len, bounds)) if padded else 0
-        return [f"{number.normalize():f}".zfill(width) for number in numbers]
+        words = (f"{number.normalize():f}" for number in numbers)
+        return [word.zfill(max(map(len, bounds))) if padded else _word(word) for word in words]
 
 
 def rows(each: Any) -> Iterable[Any]:

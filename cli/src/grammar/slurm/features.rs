@@ -81,33 +81,3 @@ fn feature(letters: &mut Peekable<Chars<'_>>) -> Result<String, Malformed> {
     }
     if name.is_empty() { Err(malformed()) } else { Ok(name) }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn expressions_apply_from_left_to_right() {
-        for (text, expected) in [
-            ("a", Some("a")),
-            ("a&b,c", Some("a b c")),
-            ("[gen8|gen9|gen10]", Some("gen8|gen9|gen10")),
-            ("a|c&d", Some("a|c d")),
-            ("c&d|a", Some("c|a d|a")),
-            ("a|(b&c)", Some("a|b a|c")),
-            ("a*1", Some("a")),
-            ("zone=a,b&!gpu", Some("zone=a,b !gpu")),
-            ("a*2", None),
-            ("zone=a|gpu", None),
-            ("(a", None),
-            ("a)", None),
-            ("a&", None),
-            ("(((((a)))))", None),
-            ("(a&b)|(a&b)|(a&b)|(a&b)|(a&b)|(a&b)", None),
-        ] {
-            let found =
-                constraints(text).ok().map(|all| all.iter().map(Constraint::text).collect::<Vec<_>>().join(" "));
-            assert_eq!(found.as_deref(), expected, "{text}");
-        }
-    }
-}
