@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import pickle
+import select
 import signal
 import socket
 import subprocess
@@ -76,7 +77,10 @@ class ForkServer:
         encoded = [os.fsencode(one) for one in strings]
         stream.sendall(len(encoded).to_bytes(4, "little"))
         stream.sendall(b"".join(len(one).to_bytes(4, "little") + one for one in encoded))
-        returned = len(stream.recv(12)) == 12
+        # A call's forked children keep the stream open, so the process's exit counts too, as it does for the keeper.
+        with open(os.pidfd_open(pid), "rb", buffering=0) as ended:
+            ready, _, _ = select.select([stream.fileno(), ended.fileno()], [], [])
+        returned = stream.fileno() in ready and len(stream.recv(12)) == 12
         self._spare = (stream, pid) if returned else None
         exit_code = None
         if not returned:

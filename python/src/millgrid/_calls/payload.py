@@ -43,7 +43,7 @@ SMALL_FUNCTION_BYTES = 16 << 10
 #: The variable that a job of functions has in its environment; for a `map` its value is how many calls each task has.
 MARK = "MILLGRID_CALLS"
 #: The program that tasks run, in this order; `runner.py` says more.
-_PROGRAM = "pickles.py", "failures.py", "runner.py", "traces.py", "returning.py", "server.py"
+_PROGRAM = "pickles.py", "failures.py", "ending.py", "runner.py", "traces.py", "returning.py", "server.py"
 #: Finds an interpreter: a path that is there, or a name on the PATH.
 _LAUNCH = (
     'for p in "$@"; do case "$p" in /*) test -x "$p" || continue;; *) command -v "$p" >/dev/null 2>&1 || continue;; '

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from contextvars import Context
     from typing import Any
 
+    from .ending import shut_down
     from .runner import end
     from .traces import Memory, Traces, read_file, write_file
 
@@ -23,8 +24,6 @@ MAX_TASKS = 1_000
 MAX_GROWTH_KIB, MAX_MEMORY_KIB = 16 << 10, 512 << 10
 #: The memory limit of tasks that have none.
 NO_LIMIT_KIB = 1 << 50
-#: The time limit for the exit functions of modules.
-END_SECONDS = 5
 #: The folder of Python's own modules.
 LIBRARY = os.path.join(os.path.dirname(os.__file__), "")
 #: The path components that mark installed modules.
@@ -78,11 +77,6 @@ class Tasks:
         """Waits for a task, and becomes its process; returns its directory. Ends the process when no task will come."""
         strings = read_strings(self.stream)
         if strings is None:
-            import signal
-
-            # Nobody waits for this process any more: exit functions that hang may not keep it.
-            signal.signal(signal.SIGALRM, lambda *_: os._exit(0))
-            signal.alarm(END_SECONDS)
             end(False)
         directory, stdout, stderr, *environment = strings
         self.begun, self.begun_cpu = time.time_ns(), spent_ns()
@@ -121,10 +115,7 @@ class Tasks:
 
     def renew(self) -> None:
         """Replaces this process's program by a new one, which does the present task alone."""
-        import atexit
-
-        atexit._run_exitfuncs()
-        os.execv(sys.executable, sys.orig_argv)
+        shut_down(lambda: os.execv(sys.executable, sys.orig_argv))
 
     def admit(self, function: str) -> None:
         """Renews the process if modules that other functions have needed could leave too little memory for this one."""

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from typing import Any, NoReturn
 
+    from .ending import shut_down
     from .failures import MAX_CHARACTERS, complain, raised
     from .pickles import INLINE_BYTES, dumps, load_file, read_parts, store_file
 
@@ -298,6 +299,8 @@ def run_task(task: Runner) -> bool:
     os.dup2(2, 1)
     # The directory of this file is no place for modules.
     sys.path[0] = ""
+    # `-u` isn't passed on to interpreters that a call starts, such as joblib's, and a stop would lose their output.
+    os.environ.setdefault("PYTHONUNBUFFERED", "1")
     any_raised = task.run()
     os.close(frames)
     flush()
@@ -315,12 +318,8 @@ def flush() -> None:
 
 def end(failed: bool) -> NoReturn:
     """Ends the process of a task."""
-    import atexit
-
-    atexit._run_exitfuncs()
-    flush()
     # The interpreter isn't taken apart: every answer is written, and threads that a function left are not waited for.
-    os._exit(1 if failed else 0)
+    shut_down(lambda: os._exit(1 if failed else 0))
 
 
 if __name__ == "__main__":

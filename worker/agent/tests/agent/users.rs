@@ -123,7 +123,7 @@ fn runner() -> String {
     let first = "from __future__ import annotations\n";
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../python/src/millgrid/_calls");
     let part = |name| fs::read_to_string(format!("{folder}/{name}.py")).unwrap().replacen(first, "", 1);
-    let parts = ["pickles", "failures", "runner", "traces", "returning", "server"].map(part);
+    let parts = ["pickles", "failures", "ending", "runner", "traces", "returning", "server"].map(part);
     first.to_owned() + &parts.concat()
 }
 

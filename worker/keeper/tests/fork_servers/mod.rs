@@ -13,7 +13,7 @@ pub const PROGRAM: &str = r#"
 import os, sys
 # It travels as one file, whose parts begin with the same line.
 first = "from __future__ import annotations\n"
-names = "pickles", "failures", "runner", "traces", "returning", "server"
+names = "pickles", "failures", "ending", "runner", "traces", "returning", "server"
 parts = [open(f"{os.environ['RUNNER']}/{name}.py").read() for name in names]
 runner = type(sys)("runner")
 exec(first + "".join(part.replace(first, "", 1) for part in parts), runner.__dict__)

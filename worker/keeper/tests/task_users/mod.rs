@@ -89,7 +89,7 @@ pub fn serve(keeper: &mut Keeper, room: Option<Room>) {
     let runner = keeper.directory().join("runner");
     fs::create_dir(&runner).unwrap();
     let parts = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../python/src/millgrid/_calls");
-    for name in ["pickles", "failures", "runner", "traces", "returning", "server"] {
+    for name in ["pickles", "failures", "ending", "runner", "traces", "returning", "server"] {
         fs::copy(parts.join(name).with_extension("py"), runner.join(name).with_extension("py")).unwrap();
     }
     let definition = SetForkServer {
