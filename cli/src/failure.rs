@@ -4,8 +4,9 @@ pub mod aws;
 pub mod excerpt;
 pub mod usage;
 
-use std::{fmt, io, path::Path};
+use std::{collections::BTreeMap, fmt, io, path::Path};
 
+use proto::ErrorReason;
 use serde::Serialize;
 use tonic::Code;
 
@@ -31,7 +32,7 @@ pub enum Failure {
 #[derive(Debug)]
 pub struct LocalError {
     code: Code,
-    reason: &'static str,
+    reason: ErrorReason,
     /// The flag without its dashes, `command`, or empty.
     option: String,
     message: String,
@@ -58,42 +59,42 @@ struct Body<'a> {
 impl Failure {
     /// A usage error; `option` is the flag without its dashes, `command` for what tasks run, or empty.
     pub fn usage(option: &str, message: impl fmt::Display) -> Self {
-        Self::new(Code::InvalidArgument, "USAGE", message.to_string()).of_option(option)
+        Self::new(Code::InvalidArgument, ErrorReason::Usage, message.to_string()).of_option(option)
     }
 
     /// A local failure that is not a usage error.
     pub fn local(message: impl Into<String>) -> Self {
-        Self::new(Code::Unknown, "LOCAL", message.into())
+        Self::new(Code::Unknown, ErrorReason::Local, message.into())
     }
 
     /// A failure because an object doesn't exist.
     pub fn not_found(message: impl Into<String>) -> Self {
-        Self::new(Code::NotFound, "NOT_FOUND", message.into())
+        Self::new(Code::NotFound, ErrorReason::NotFound, message.into())
     }
 
     /// A failure because the caller lacks permission.
     pub fn denied(message: impl Into<String>) -> Self {
-        Self::new(Code::PermissionDenied, "DENIED", message.into())
+        Self::new(Code::PermissionDenied, ErrorReason::Denied, message.into())
     }
 
     /// A failure because the grid is unavailable.
     pub fn unavailable(message: impl Into<String>) -> Self {
-        Self::new(Code::Unavailable, "UNAVAILABLE", message.into())
+        Self::new(Code::Unavailable, ErrorReason::Unavailable, message.into())
     }
 
     /// Time ran out, though the grid answered.
     pub fn timed_out(message: impl Into<String>) -> Self {
-        Self::new(Code::DeadlineExceeded, "TIMEOUT", message.into())
+        Self::new(Code::DeadlineExceeded, ErrorReason::Timeout, message.into())
     }
 
     /// A request that conflicts with the current state.
     pub fn conflict(message: impl Into<String>) -> Self {
-        Self::new(Code::FailedPrecondition, "CONFLICT", message.into())
+        Self::new(Code::FailedPrecondition, ErrorReason::Conflict, message.into())
     }
 
     /// A job that no pool could ever run.
     pub fn infeasible(message: impl Into<String>) -> Self {
-        Self::new(Code::FailedPrecondition, "INFEASIBLE", message.into())
+        Self::new(Code::FailedPrecondition, ErrorReason::Infeasible, message.into())
     }
 
     /// A file that can't be read or written: usage, since its name was given.
@@ -109,27 +110,41 @@ impl Failure {
             io::ErrorKind::StorageFull => ("the disk is full".to_owned(), "free some space, or use another disk"),
             _ => (error.to_string(), "check the path"),
         };
-        Self::new(Code::InvalidArgument, "FILE", format!("can't {what} `{}`: {why}", path.display())).hint(hint)
+        Self::new(Code::InvalidArgument, ErrorReason::File, format!("can't {what} `{}`: {why}", path.display()))
+            .hint(hint)
     }
 
     /// A failure with any code and reason.
-    pub fn new(code: Code, reason: &'static str, message: String) -> Self {
+    pub fn new(code: Code, reason: ErrorReason, message: String) -> Self {
         let (option, hint) = (String::new(), String::new());
         Self::Local(Box::new(LocalError { code, reason, option, message, excerpt: Vec::new(), hint }))
     }
 
-    /// Locates the failure in a file. `place` maps an option's name to its position and a marked excerpt; `translate`
-    /// replaces names of options by the file's names of fields.
-    pub fn in_file(
-        mut self,
-        place: impl FnOnce(&str) -> (String, Vec<String>),
-        translate: impl Fn(&str) -> String,
-    ) -> Self {
+    /// The flag at fault without its dashes, `command`, or nothing.
+    pub fn option(&self) -> &str {
+        if let Self::Local(local) = self { &local.option } else { "" }
+    }
+
+    /// Names a position in a file as the cause, instead of a flag.
+    pub fn at(mut self, place: &str) -> Self {
         if let Self::Local(local) = &mut self {
-            let (place, excerpt) = place(&local.option);
-            local.message = format!("{place}: {}", translate(&local.message));
-            (local.hint, local.excerpt) = (translate(&local.hint), excerpt);
-            local.option.clear();
+            local.message = format!("{place}: {}", local.message);
+        }
+        self.of_option("")
+    }
+
+    /// Calls the flags in the message and the hint by other names.
+    pub fn rename_flags(mut self, names: &BTreeMap<String, String>) -> Self {
+        let rename = |part: &str| {
+            let end = part.find(|letter| !matches!(letter, 'a'..='z' | '-')).unwrap_or(part.len());
+            names.get(&part[..end]).map_or_else(|| format!("--{part}"), |name| format!("{name}{}", &part[end..]))
+        };
+        if let Self::Local(local) = &mut self {
+            for text in [&mut local.message, &mut local.hint] {
+                if let Some((first, rest)) = text.split_once("--") {
+                    *text = first.to_owned() + &String::from_iter(rest.split("--").map(rename));
+                }
+            }
         }
         self
     }
@@ -198,11 +213,13 @@ impl Failure {
 
     /// The failure's own hint, or else the one for its kind: no error is reported without a next step.
     fn way_out(&self, verb: &str) -> String {
-        let specific = some(self.hint_text()).unwrap_or(match self.reason() {
-            "JOB_ENDED" => "`millgrid retry JOB` runs a finished job again",
-            "NOTHING_TO_RETRY" | "TASK_NOT_FOUND" => "`millgrid show JOB --tasks` lists its tasks and their states",
-            "PUBLISHING" => "`millgrid wait JOB` returns once its outputs are published",
-            "QUEUE_NOT_FOUND" => "list them with `millgrid queue ls`",
+        let specific = some(self.hint_text()).unwrap_or(match ErrorReason::parse(self.reason()) {
+            Some(ErrorReason::JobEnded) => "`millgrid retry JOB` runs a finished job again",
+            Some(ErrorReason::NothingToRetry | ErrorReason::TaskNotFound) => {
+                "`millgrid show JOB --tasks` lists its tasks and their states"
+            }
+            Some(ErrorReason::Publishing) => "`millgrid wait JOB` returns once its outputs are published",
+            Some(ErrorReason::QueueNotFound) => "list them with `millgrid queue ls`",
             _ => "",
         });
         match self.exit_code() {
@@ -231,9 +248,9 @@ impl Failure {
 
     fn reason(&self) -> &str {
         match self {
-            Self::Local(local) => local.reason,
+            Self::Local(local) => local.reason.as_str(),
             Self::Grid(error) => error.reason(),
-            Self::Interrupted { .. } => "INTERRUPTED",
+            Self::Interrupted { .. } => ErrorReason::Interrupted.as_str(),
             Self::BrokenPipe => "",
         }
     }
@@ -263,7 +280,7 @@ fn some(text: &str) -> Option<&str> {
 /// The exit code of a failure, for any verb, before a job was accepted.
 fn exit_code(code: Code, reason: &str) -> u8 {
     match code {
-        _ if reason.eq_ignore_ascii_case("infeasible") => 7,
+        _ if reason.eq_ignore_ascii_case(ErrorReason::Infeasible.as_str()) => 7,
         Code::Ok => 0,
         Code::InvalidArgument | Code::OutOfRange => 2,
         Code::NotFound => 3,

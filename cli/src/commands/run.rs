@@ -46,7 +46,7 @@ pub struct Args {
 
 /// Submits, mirrors what the tasks write, and exits as they do.
 pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
-    let reads_stdin = args.script.first().is_some_and(|script| script == "-") || args.options.reads_stdin();
+    let reads_stdin = args.script.first().is_some_and(|script| script == "-") || args.options.tasks.reads_stdin();
     let words = Positionals { script: args.script, command: args.command };
     let mut built = build::build(args.options, words, context.config.queue.as_deref())?;
     send::place(&mut built, context).await?;

@@ -13,5 +13,5 @@ pub enum Verb {
 
 /// Prints the schema.
 pub fn run(Verb::Job: &Verb) -> Result<(), Failure> {
-    output::document(job_file::JSON_SCHEMA.trim_end())
+    output::document(&format!("{:#}", job_file::json_schema()))
 }

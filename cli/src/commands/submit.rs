@@ -128,7 +128,9 @@ fn announce(job: &Job, context: &Context) -> Result<(), Failure> {
             Ok(())
         }
         None | Some(Format::Id) => output::line(&job.id.to_string()),
-        Some(_) => out.row(&view::job::Job::from(job), || view::review::JobDetails::default().screen(job, out.width())),
+        Some(_) => {
+            out.row(&view::job::Job::from(job), || view::details::JobDetails::default().screen(job, out.width()))
+        }
     }
 }
 

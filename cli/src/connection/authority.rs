@@ -17,6 +17,8 @@ use rcgen::{
     KeyUsagePurpose, SanType, date_time_ymd,
 };
 
+use crate::failure::Failure;
+
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Roots, issuers and renewers are valid for ten years.
 const AUTHORITY_DAYS: u32 = 3653;
@@ -347,7 +349,7 @@ impl From<AuthorityError> for Failure {
             | AuthorityError::Host(_)
             | AuthorityError::Certificate(_) => "",
         };
-        Self::new(problem.code(), "IDENTITY", problem.to_string()).hint(hint)
+        Self::new(problem.code(), proto::ErrorReason::Identity, problem.to_string()).hint(hint)
     }
 }
 

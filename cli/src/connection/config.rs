@@ -1,4 +1,4 @@
-//! The choice of the grid: flag, environment, `./.millgrid.toml`, `~/.config/millgrid/config.toml`, in this order.
+//! Selects the grid from flags, the environment, `./.millgrid.toml` and `~/.config/millgrid/config.toml`, in this order.
 
 pub mod contexts;
 pub mod origins;

@@ -1,4 +1,4 @@
-//! Options that may stand anywhere before `--`.
+//! Global options, which are allowed anywhere before `--`.
 
 use std::{path::PathBuf, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Signing in at a provider of identities (OpenID Connect): in a browser of this machine, or of another.
+//! Single sign-on with OpenID Connect, in a browser on this machine or another.
 //!
 //! The result is an id token whose nonce names the key to be certified. The coordinators verify it, so this side needs no
 //! keys of the provider.

@@ -40,8 +40,8 @@ pub struct CallError {
 }
 
 impl CallError {
-    pub fn new(code: Code, reason: &str, message: impl Into<String>, hint: &str) -> Self {
-        Self { code: code as i32, reason: reason.to_owned(), message: message.into(), hint: hint.to_owned() }
+    pub fn new(code: Code, reason: impl ToString, message: impl Into<String>, hint: &str) -> Self {
+        Self { code: code as i32, reason: reason.to_string(), message: message.into(), hint: hint.to_owned() }
     }
 }
 

@@ -42,7 +42,7 @@ macro_rules! allow {
                     })*
                     _ => {
                         let message = format!("the dashboard may not call `{path}`");
-                        Err(CallError::new(Code::PermissionDenied, "METHOD_NOT_ALLOWED", message, "use the command line"))
+                        Err(CallError::new(Code::PermissionDenied, proto::ErrorReason::MethodNotAllowed, message, "use the command line"))
                     }
                 }
             }
@@ -90,7 +90,12 @@ impl Call {
     fn check_writable(&self) -> Result<(), CallError> {
         if self.read_only {
             let hint = "start `millgrid ui` without `--read-only`";
-            return Err(CallError::new(Code::PermissionDenied, "READ_ONLY", "this dashboard is read-only", hint));
+            return Err(CallError::new(
+                Code::PermissionDenied,
+                proto::ErrorReason::ReadOnly,
+                "this dashboard is read-only",
+                hint,
+            ));
         }
         Ok(())
     }
@@ -102,6 +107,7 @@ impl Call {
 }
 
 fn decode<R: Wire>(message: Bytes) -> Result<R, CallError> {
-    R::from_bytes(message)
-        .map_err(|error| CallError::new(Code::InvalidArgument, "MALFORMED", error.to_string(), "reload the page"))
+    R::from_bytes(message).map_err(|error| {
+        CallError::new(Code::InvalidArgument, proto::ErrorReason::Malformed, error.to_string(), "reload the page")
+    })
 }

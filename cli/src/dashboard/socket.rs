@@ -147,7 +147,12 @@ async fn relay(socket: &mut Socket, server: &Server) -> Result<(), CloseReason> 
             }
             Request::Call { .. } if calls.len() >= MAX_CALLS => {
                 let message = format!("this tab has {MAX_CALLS} open calls, which is the limit");
-                let error = CallError::new(Code::ResourceExhausted, "TOO_MANY_CALLS", message, "follow fewer logs");
+                let error = CallError::new(
+                    Code::ResourceExhausted,
+                    proto::ErrorReason::TooManyCalls,
+                    message,
+                    "follow fewer logs",
+                );
                 socket.send(Message::Binary(frame::encode(number, Reply::End(Err(error))))).await?;
             }
             Request::Call { path, message } => {

@@ -119,7 +119,7 @@ impl DevError {
         let message = self.to_string();
         if json {
             let error = serde_json::json!({
-                "code": self.code(), "reason": "DEV", "message": message, "hint": null, "request_id": null,
+                "code": self.code(), "reason": proto::ErrorReason::Dev.as_str(), "message": message, "hint": null, "request_id": null,
             });
             tell!("{}", terminal::escape_json(serde_json::json!({ "error": error }).to_string()));
         } else {

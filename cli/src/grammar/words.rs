@@ -1,6 +1,6 @@
 //! Lower-case names of states, causes and reasons (the enums' names without prefix), and suggestions for typos.
 
-use proto::v1::{Cause, DependencyCondition, JobState, Placement, TaskState, WaitReason, WorkerState};
+use proto::v1::{Cause, DependencyCondition, JobState, Launch, Placement, TaskState, WaitReason, WorkerState};
 
 use super::Malformed;
 
@@ -26,6 +26,7 @@ words!(
     TaskState = "TASK_STATE_",
     Cause = "CAUSE_",
     WaitReason = "WAIT_REASON_",
+    Launch = "LAUNCH_",
     WorkerState = "WORKER_STATE_",
     Placement = "PLACEMENT_",
     DependencyCondition = "DEPENDENCY_CONDITION_"

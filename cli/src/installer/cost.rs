@@ -1,4 +1,4 @@
-//! What an idle grid costs, at the list prices of us-east-1 in early 2026.
+//! The cost of an idle grid, at the list prices of us-east-1 in early 2026.
 
 use serde::Serialize;
 

@@ -1,4 +1,4 @@
-//! What the user chooses about a grid: the syntax of the options, and the Terraform variables that follow from them.
+//! A grid's settings: the syntax of the options, and the Terraform variables that follow from them.
 
 use std::{collections::BTreeMap, fmt, net::Ipv4Addr, ops::Not};
 

@@ -1,4 +1,4 @@
-//! Tables as people keep them: CSV with any delimiter, or a workbook, with titles, comments and cleared rows.
+//! Reads tables: CSV with any delimiter, or a workbook, with titles, comments and cleared rows.
 //!
 //! Rows are read one by one. Values are text, and stay as they are written.
 

@@ -1,4 +1,4 @@
-//! Text files as people save them: compressed with gzip, in UTF-16, with a byte order mark, with any line end.
+//! Reads text files that may be gzipped or in UTF-16, with a byte order mark and any line ending.
 
 use std::{
     fs::File,

@@ -95,7 +95,7 @@ fn exit_code(job: &Job) -> u8 {
 pub async fn build(asked: BatchRequest, script: Script, context: &Context) -> Result<PreparedJob, Failure> {
     let words = Positionals { script: Vec::new(), command: vec![wrapper::SCRIPT.to_owned()] };
     let mut options = asked.options;
-    if options.array.as_ref().is_some_and(|array| array.ranges.iter().map(IndexRange::count).sum::<u64>() == 1) {
+    if options.tasks.array.as_ref().is_some_and(|array| array.ranges.iter().map(IndexRange::count).sum::<u64>() == 1) {
         options.label.push((listing::ARRAY_LABEL.to_owned(), "1".to_owned()));
     }
     let mut built = build::build(options, words, context.config.queue.as_deref())?;

@@ -1,8 +1,7 @@
 //! Joins options and script to a [`JobSpec`], with everything checked that can be known on this side.
 
 use std::{
-    collections::BTreeMap,
-    env, fs,
+    fs,
     path::{Path, PathBuf},
 };
 
@@ -11,16 +10,16 @@ use jiff::Timestamp;
 use proto::{
     archives::PROJECT_PATH,
     limits::ARCHIVES_OF_A_JOB,
-    v1::{Dependency, DependencyCondition, JobSpec, LocalFile, Output, Resources, TaskArray},
+    v1::{Dependency, DependencyCondition, JobSpec, LocalFile, Output, TaskArray},
 };
 
 use super::{
     archive,
     chunks::Chunks,
-    needs,
     options::Options,
     overwrites::Overwrites,
     placeholders,
+    project::Upload,
     rows::{self, source::Source},
     sbatch,
     script::{self, Script},
@@ -28,10 +27,6 @@ use super::{
 use crate::{
     failure::Failure,
     grammar::{
-        duration::proto_duration,
-        moment::proto_time,
-        needs::DEFAULT_CPU_MILLI,
-        pairs::Variable,
         selector::JobRef,
         staging::{self, StagedInput},
     },
@@ -104,29 +99,29 @@ pub fn assemble(
         notes = std::mem::take(&mut script.notes);
     }
     add_marked_outputs(&mut options)?;
-    if !options.out_stream.is_empty() && options.output.is_empty() {
+    if !options.out_stream.is_empty() && options.out.is_empty() {
         return Err(Failure::usage("out-stream", "the job has no outputs")
             .hint("name one, e.g. `--out-stream 'res/*=s3://bucket/prefix/'`"));
     }
-    if script.is_none() && command.first().map_or(options.image.reference.is_none(), String::is_empty) {
+    if script.is_none() && command.first().map_or(options.image.is_none(), String::is_empty) {
         return Err(Failure::usage("", "no command is given")
             .hint("put it after `--`, e.g. `millgrid submit -- echo hello`, or name a script"));
     }
     let mut chunks = Chunks::default();
-    let sweeping = std::mem::take(&mut options.sweeping);
-    let source = Source::of(options.array.is_some(), options.each_line.take(), sweeping)?;
-    if source.as_ref().is_some_and(Source::is_stdin) && script.as_ref().is_some_and(|script| script.name == "stdin") {
+    let source = Source::of(options.tasks.clone())?;
+    if options.tasks.reads_stdin() && script.as_ref().is_some_and(|script| script.name == "stdin") {
         return Err(
             Failure::usage("", "stdin can't be both the script and its rows").hint("name a file for one of them")
         );
     }
     let (ranges, limit) = ranges(&options)?;
     let (mut inputs, mut files, mut former) = (Vec::new(), Vec::new(), Former::default());
-    let python_environment = options.project.environment(&mut options.input)?;
-    former.environment = options.project.environment_of;
-    let project = options.project.ship.map(|local| archive::Source { local, path: PROJECT_PATH.to_owned() });
-    let mut sources = Vec::from_iter(project);
-    for staged in options.input {
+    let python_environment = options.environment()?;
+    former.environment = options.requirements.as_ref().and_then(Upload::former);
+    let project = options.ship.as_ref().and_then(Upload::local);
+    let mut sources =
+        Vec::from_iter(project.map(|local| archive::Source { local: local.into(), path: PROJECT_PATH.to_owned() }));
+    for staged in std::mem::take(&mut options.input) {
         match staged {
             StagedInput::Fetched(input) => inputs.push(input),
             StagedInput::Local { file, path } if is_archive(&file) => sources.push(input_source(file, path)?),
@@ -135,15 +130,15 @@ pub fn assemble(
         }
     }
     let conditions = [
-        (options.after, DependencyCondition::Success),
-        (options.after_any, DependencyCondition::Any),
-        (options.after_failed, DependencyCondition::Failure),
-        (options.after_element, DependencyCondition::Element),
+        (&options.after, DependencyCondition::Success),
+        (&options.after_any, DependencyCondition::Any),
+        (&options.after_failed, DependencyCondition::Failure),
+        (&options.after_element, DependencyCondition::Element),
     ];
     let plain = conditions.into_iter().flat_map(|(jobs, condition)| {
-        jobs.into_iter().map(move |job| (job, Dependency { condition: condition.into(), ..Dependency::default() }))
+        jobs.iter().map(move |&job| (job, Dependency { condition: condition.into(), ..Dependency::default() }))
     });
-    let by_code = options.after_exit.into_iter().map(|after| {
+    let by_code = options.after_exit.iter().cloned().map(|after| {
         let condition = DependencyCondition::ExitCode.into();
         (after.job, Dependency { job_id: 0, condition, exit_codes: after.codes })
     });
@@ -154,52 +149,22 @@ pub fn assemble(
             JobRef::Last => after_last.push(dependency),
         }
     }
-    let name = options.name.unwrap_or_else(|| default_name(script.as_ref(), &command));
+    let name = options.name.take().unwrap_or_else(|| default_name(script.as_ref(), &command));
     let script_name = script.as_ref().map(|script| script.name.clone());
     let mut spec = JobSpec {
         name,
-        queue: options.queue.or(queue.map(str::to_owned)).unwrap_or_default(),
-        labels: options.label.into_iter().collect(),
-        priority: options.priority.unwrap_or_default(),
+        queue: options.queue.take().or(queue.map(str::to_owned)).unwrap_or_default(),
         command,
         script: script.map(|script| Bytes::from(script.body)).unwrap_or_default(),
-        env: variables(options.env)?,
-        secrets: options.secret.into_iter().collect(),
-        chdir: options.chdir.unwrap_or_default(),
-        image: options.image.into_spec()?,
-        resources: Some(Resources {
-            cpu_milli: options.cpus.unwrap_or(DEFAULT_CPU_MILLI),
-            memory_mib: options.mem.unwrap_or_default(),
-            gpus: options.gpus.unwrap_or_default(),
-            scratch_gib: options.scratch.unwrap_or_default(),
-        }),
-        time_limit: options.time.map(proto_duration),
-        queue_time_limit: options.queue_time.map(proto_duration),
-        total_time_limit: options.total_time.map(proto_duration),
-        retry: Some(options.retrying.policy(options.retries.unwrap_or_default(), options.mem)?),
-        alternatives: options.needs.alt,
-        licenses: needs::licenses(options.needs.license)?,
-        constraints: needs::constraints(options.needs.constraint, options.needs.prefer)?,
-        reuse: options.reuse,
-        reuse_by_tag: false,
-        at_most_once: options.at_most_once,
-        checkpoint: options.checkpoint,
-        requeue_exit: options.requeue_exit.unwrap_or_default(),
         array: ranges,
         max_running: limit.unwrap_or_default(),
-        max_failures: options.max_failures.unwrap_or_default(),
         inputs,
-        outputs: options.output,
         files,
         python_environment,
         after,
-        hold: options.hold,
-        grace: options.grace.map(proto_duration),
-        not_before: options.at.map(proto_time),
-        ..JobSpec::default()
+        ..options.spec()?
     };
-    let is_array = spec.array.is_some() || source.is_some();
-    options.nodes.apply(&mut spec, is_array)?;
+    options.check_nodes(&spec)?;
     if let Some(time) = options.at.filter(|time| Timestamp::now().duration_since(*time).as_mins() > 0) {
         notes.push(format!("the start time {time} has passed, so the job can start at once"));
     }
@@ -280,10 +245,10 @@ fn add_marked_outputs(options: &mut Options) -> Result<(), Failure> {
     {
         for value in values.extract_if(.., |value| names_output(value)) {
             let output = staging::output(&value).map_err(|problem| Failure::usage(option, problem))?;
-            options.output.push(Output { optional, stream, ..output });
+            options.out.push(Output { optional, stream, ..output });
         }
     }
-    for output in &mut options.output {
+    for output in &mut options.out {
         output.optional |= !options.out_optional.is_empty();
         output.stream |= !options.out_stream.is_empty();
     }
@@ -292,7 +257,7 @@ fn add_marked_outputs(options: &mut Options) -> Result<(), Failure> {
 
 /// The array of `--array`, and the most tasks that may run at once.
 fn ranges(options: &Options) -> Result<(Option<TaskArray>, Option<u32>), Failure> {
-    let Some(array) = &options.array else { return Ok((None, options.max_running)) };
+    let Some(array) = &options.tasks.array else { return Ok((None, options.max_running)) };
     let limit = match (array.max_running, options.max_running) {
         (Some(one), Some(other)) if one != other => {
             let message = format!("`%{one}` and `--max-running {other}` differ");
@@ -329,21 +294,6 @@ fn local_file(file: &Path, path: String, chunks: &mut Chunks) -> Result<LocalFil
     }
     let blob = Some(chunks.add_all(&content)?);
     Ok(LocalFile { path, blob, executable: metadata.permissions().mode() & 0o100 != 0 })
-}
-
-/// The environment. Copied values are literal: their braces are not placeholders.
-fn variables(variables: Vec<Variable>) -> Result<BTreeMap<String, String>, Failure> {
-    let value = |variable: Variable| match variable {
-        Variable::Given(name, value) => Ok((name, value)),
-        Variable::Copied(name) => match env::var(&name) {
-            Ok(value) => Ok((name, proto::template::literal(&value).into_owned())),
-            Err(env::VarError::NotPresent) => Err(Failure::usage("env", format!("`{name}` is not set here"))
-                .hint(format!("give its value, `--env {name}=VALUE`"))),
-            Err(env::VarError::NotUnicode(_)) => Err(Failure::usage("env", format!("`{name}` is not UTF-8 text"))
-                .hint("give the value in a file, with `--in FILE`")),
-        },
-    };
-    variables.into_iter().map(value).collect()
 }
 
 /// The program's or the script's own name.

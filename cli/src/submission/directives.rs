@@ -68,11 +68,14 @@ mod tests {
     fn lines_are_options_and_the_command_line_wins() {
         let script = "#!/bin/sh\n#MILLGRID --cpus 4 --mem 8G\n# --gpus 1\n#MILLGRIDX --gpus 2\n#MILLGRID --label 'a=b c' --env A=1\necho\n";
         let theirs = parse("s", script).unwrap();
-        assert_eq!((theirs.cpus, theirs.mem, theirs.gpus), (Some(4000), Some(8192), None));
+        assert_eq!(
+            (theirs.resources.cpus, theirs.resources.mem, theirs.resources.gpus),
+            (Some(4000), Some(8192), None)
+        );
         assert_eq!(theirs.label, [("a".to_owned(), "b c".to_owned())]);
         let mine = options(&["--cpus".to_owned(), "2".to_owned(), "--env".to_owned(), "A=2".to_owned()]).unwrap();
         let joined = mine.over(theirs);
-        assert_eq!((joined.cpus, joined.mem, joined.env.len()), (Some(2000), Some(8192), 1));
+        assert_eq!((joined.resources.cpus, joined.resources.mem, joined.env.len()), (Some(2000), Some(8192), 1));
     }
 
     #[test]
@@ -80,13 +83,13 @@ mod tests {
         let script = "#MILLGRID --constraint '!gpu' --retry-on exit_code=75,76,signal --alt cpus=2\n\
             #MILLGRID --constraint zone=a --license solver=2 --mem-growth 1.5\n";
         let theirs = parse("s", script).unwrap();
-        let labels: Vec<&str> = theirs.needs.constraint.iter().map(|one| one.label.as_str()).collect();
-        assert_eq!((labels, theirs.needs.license.len()), (vec!["gpu", "zone"], 1));
+        let labels: Vec<&str> = theirs.constraint.iter().map(|one| one.label.as_str()).collect();
+        assert_eq!((labels, theirs.license.len()), (vec!["gpu", "zone"], 1));
         let mine = options(&["--constraint".to_owned(), "pool=x".to_owned()]).unwrap();
         let joined = mine.over(theirs);
         // A list on the command line replaces the script's; the script's other lists stay.
-        assert_eq!((joined.needs.constraint.len(), joined.needs.alt.len()), (1, 1));
-        assert_eq!((joined.retrying.retry_on.len(), joined.retrying.mem_growth.is_some()), (1, true));
+        assert_eq!((joined.constraint.len(), joined.alt.len()), (1, 1));
+        assert_eq!((joined.retry.retry_on.len(), joined.retry.mem_growth.is_some()), (1, true));
     }
 
     #[test]

@@ -4,58 +4,20 @@ use std::path::{Path, absolute};
 
 use proto::{image::Reference, secrets, v1};
 
+use super::options::Options;
 use crate::{connection::context::Context, failure::Failure, grammar::Malformed};
 
-/// The image of a job, and where the job departs from the image's configuration.
-#[derive(Debug, Clone, Default, clap::Args)]
-pub struct Image {
-    /// OCI image to run in: [REGISTRY/]NAME, or an image layout at s3://BUCKET/PREFIX or oci:DIR; with :TAG or @sha256:HEX
-    #[arg(id = "image", long = "image", env = "MILLGRID_SUBMIT_IMAGE", hide_env = true, value_parser = |text: &str| reference(text, Path::new(".")), value_name = "IMAGE", help_heading = "Container image")]
-    pub reference: Option<String>,
-    /// Secret with USER:PASSWORD for the image's registry: ssm:/PATH or file:NAME
-    #[arg(id = "image_secret", long = "image-secret", env = "MILLGRID_SUBMIT_IMAGE_SECRET", hide_env = true, value_parser = secret, value_name = "SOURCE", help_heading = "Container image")]
-    pub secret: Option<String>,
-    /// User to run as inside the image, without any privileges [default: the image's]
-    #[arg(id = "image_user", long = "image-user", env = "MILLGRID_SUBMIT_IMAGE_USER", hide_env = true, value_parser = user, value_name = "USER[:GROUP]", help_heading = "Container image")]
-    pub user: Option<String>,
-    /// Program that receives the command as its arguments; '' for none [default: the image's]
-    #[arg(
-        long,
-        env = "MILLGRID_SUBMIT_ENTRYPOINT",
-        hide_env = true,
-        value_name = "PROGRAM",
-        help_heading = "Container image"
-    )]
-    pub entrypoint: Option<String>,
-}
-
-impl Image {
-    /// Merges these options with the script's; these take precedence.
-    pub fn over(self, script: Self) -> Self {
-        Self {
-            reference: self.reference.or(script.reference),
-            secret: self.secret.or(script.secret),
-            user: self.user.or(script.user),
-            entrypoint: self.entrypoint.or(script.entrypoint),
-        }
-    }
-
-    /// The image as a spec has it.
-    pub fn into_spec(self) -> Result<Option<v1::Image>, Failure> {
-        let Self { reference, secret, user, entrypoint } = self;
-        let Some(reference) = reference else {
-            let others = [("image-secret", secret), ("image-user", user), ("entrypoint", entrypoint)];
-            return others.iter().find(|(_, value)| value.is_some()).map_or(Ok(None), |(option, _)| {
-                Err(Failure::usage(option, "the job has no image").hint("name one with `--image`"))
-            });
-        };
-        Ok(Some(v1::Image {
-            reference,
-            secret: secret.unwrap_or_default(),
-            user: user.unwrap_or_default(),
-            entrypoint,
-        }))
-    }
+/// The image that the options name, as a spec has it.
+pub fn of(options: &Options) -> Result<Option<v1::Image>, Failure> {
+    let [reference, secret, user, entrypoint] =
+        [&options.image, &options.image_secret, &options.image_user, &options.entrypoint].map(Clone::clone);
+    let Some(reference) = reference else {
+        let others = [("image-secret", secret), ("image-user", user), ("entrypoint", entrypoint)];
+        return others.iter().find(|(_, value)| value.is_some()).map_or(Ok(None), |(option, _)| {
+            Err(Failure::usage(option, "the job has no image").hint("name one with `--image`"))
+        });
+    };
+    Ok(Some(v1::Image { reference, secret: secret.unwrap_or_default(), user: user.unwrap_or_default(), entrypoint }))
 }
 
 /// Tells the submitter of a job with an image when it waits only because no worker can run images.

@@ -3,12 +3,13 @@
 //! A file becomes the options, scripts and commands that a command line would have, and those become jobs: there is one
 //! set of rules for both.
 
+mod deserializer;
 mod document;
 pub mod export;
-mod fields;
 mod flow;
+mod format;
 mod job;
-mod schedule;
+mod schema;
 mod vars;
 
 #[cfg(test)]
@@ -17,13 +18,15 @@ mod tests;
 use std::path::{Path, PathBuf};
 
 use proto::v1::submit_jobs_request::Edge;
-use toml::de::{DeTable, DeValue};
+use toml::{Spanned, de::DeValue};
 
-pub use self::schedule::ScheduleTable;
 use self::{
-    document::{Document, Entry, Field, entries, unknown},
+    document::{Document, Field},
+    format::JobFile,
+    job::Job,
     vars::Vars,
 };
+pub use self::{format::ScheduleTable, schema::json_schema};
 use super::{
     build::{self, PreparedJob},
     chunks::Chunks,
@@ -31,8 +34,6 @@ use super::{
 };
 use crate::{failure::Failure, grammar::Malformed};
 
-/// The JSON Schema of job files.
-pub const JSON_SCHEMA: &str = include_str!("job_file/schema.json");
 /// The version of the file format, which a job file declares.
 const SCHEMA: &str = "millgrid/v1";
 /// Bytes of a job file.
@@ -95,24 +96,26 @@ fn of_text(
     above: &Options,
     queue: Option<&str>,
 ) -> Result<Flow, Failure> {
-    let parsed = document.parse()?;
-    let vars = variables(document, parsed.get_ref(), set)?;
-    let mut top = Top::read(document, parsed.get_ref(), &vars, folder, above)?;
-    if top.jobs.is_empty() {
+    let mut parsed = Spanned::new(0..0, DeValue::Table(document.parse()?.into_inner()));
+    split_resources(parsed.get_mut());
+    let mut vars = variables(&Field::root(document, &parsed, &Vars::default()))?;
+    let declared: Vec<String> = vars.names().map(str::to_owned).collect();
+    set.iter().for_each(|(name, value)| vars.set(name, value.clone()));
+    let (top, mut read) = tables(&Field::root(document, &parsed, &vars), folder, above)?;
+    if read.is_empty() {
         return Err(Failure::usage("", format!("{}: there is no job", document.name))
             .hint("add a `[[job]]` table with a command: `command = [\"echo\", \"hello\"]`"));
     }
-    let (order, edges) = flow::order(document, &mut top.jobs)?;
-    let mut positions = vec![0; top.jobs.len()];
+    let (order, edges) = flow::order(&mut read)?;
+    let mut positions = vec![0; read.len()];
     order.iter().enumerate().for_each(|(position, job)| positions[*job] = position);
-    let mut jobs: Vec<Option<PreparedJob>> = Vec::with_capacity(top.jobs.len());
+    let mut jobs: Vec<Option<PreparedJob>> = Vec::with_capacity(read.len());
     let (mut chunks, mut bytes) = (Chunks::default(), 0);
     let scheduled = above.scheduled || top.schedule.is_some();
-    for job in top.jobs {
-        let (place, above) = (job.place, Options { name: None, scheduled, ..above.clone() });
+    for job in read {
+        let above = Options { name: None, scheduled, ..above.clone() };
         let built = build::assemble(above.over(job.options), job.script, job.command, queue);
-        let mut built =
-            built.map_err(|failure| failure.in_file(|option| place.of(document, option), job::in_its_words))?;
+        let mut built = built.map_err(|failure| job::locate(&job.field, failure))?;
         built.notes.extend(vars.hidden_columns(&built));
         bytes += built.spec.encoded_len();
         if bytes > MAX_SUBMIT_BYTES {
@@ -127,7 +130,7 @@ fn of_text(
         jobs.push(Some(built));
     }
     for (name, _) in set {
-        if !vars.was_used(name) && !top.declared.contains(name) {
+        if !vars.was_used(name) && !declared.contains(name) {
             let known: Vec<String> =
                 vars.names().filter(|known| known != name).map(|name| format!("`{name}`")).collect();
             let known = if known.is_empty() {
@@ -144,93 +147,72 @@ fn of_text(
     Ok(Flow { jobs, edges, positions, request_id: top.request_id, schedule: top.schedule })
 }
 
-/// The file's `vars`, overridden by `--set`.
-fn variables(document: Document<'_>, table: &DeTable<'_>, set: &[(String, String)]) -> Result<Vars, Failure> {
-    let (mut vars, none) = (Vars::default(), Vars::default());
-    for entry in entries(table, document, "", &none).iter().filter(|entry| entry.key == "vars") {
-        for Entry { key, field, .. } in entry.field.entries()? {
-            crate::grammar::sweep::check_name(key).map_err(|problem| field.wrong(problem))?;
-            vars.set(key, field.word()?);
-        }
+/// Rewrites `resources = [a, b, c]` as `resources = a` and `alternatives = [b, c]`, so that each has its own default.
+fn split_resources(value: &mut DeValue<'_>) {
+    let table = match value {
+        DeValue::Array(jobs) => return jobs.iter_mut().for_each(|job| split_resources(job.get_mut())),
+        DeValue::Table(table) => table,
+        _ => return,
+    };
+    for key in ["defaults", "job"] {
+        table.get_mut(key).into_iter().for_each(|inner| split_resources(inner.get_mut()));
     }
-    set.iter().for_each(|(name, value)| vars.set(name, value.clone()));
+    let Some(resources) = table.get_mut("resources") else { return };
+    let Some([first, rest @ ..]) = resources.get_ref().as_array().map(|list| &list[..]) else { return };
+    let (span, rest) = (resources.span(), DeValue::Array(rest.iter().cloned().collect()));
+    *resources = first.clone();
+    if table.get("alternatives").is_none_or(|other| other.span().start < span.start) {
+        table.insert(Spanned::new(span.clone(), "alternatives".into()), Spanned::new(span, rest));
+    }
+}
+
+/// The file's `vars`.
+fn variables(root: &Field<'_>) -> Result<Vars, Failure> {
+    let mut vars = Vars::default();
+    for field in root.get("vars").map_or(Ok(Vec::new()), |table| table.entries())? {
+        crate::grammar::sweep::check_name(field.key).map_err(|problem| field.wrong(problem))?;
+        vars.set(field.key, field.word()?);
+    }
     Ok(vars)
 }
 
-/// The top-level settings of a file, and its jobs.
-struct Top<'d> {
-    jobs: Vec<job::Job<'d>>,
-    declared: Vec<String>,
-    schedule: Option<ScheduleTable>,
-    request_id: Option<String>,
-}
-
-impl<'d> Top<'d> {
-    fn read(
-        document: Document<'d>,
-        table: &'d DeTable<'d>,
-        vars: &'d Vars,
-        folder: &Path,
-        above: &Options,
-    ) -> Result<Self, Failure> {
-        const OWN: [&str; 7] = ["schema", "name", "vars", "request_id", "schedule", "defaults", "job"];
-        let (mut name, mut request_id, mut declared) = (above.name.clone(), None, Vec::new());
-        let (mut shared, mut defaults, mut jobs) = (Options::default(), None, Vec::new());
-        let mut schedule = None;
-        let all = entries(table, document, "", vars);
-        // Each job gets a copy of the shared fields.
-        let mut shared_bytes = 0;
-        let mut share = |entry: &Entry<'d>| {
-            let before = vars.expanded_bytes();
-            let is_known = fields::set(&mut shared, entry, folder);
-            shared_bytes += vars.expanded_bytes() - before;
-            is_known
-        };
-        for entry in &all {
-            let field = &entry.field;
-            match entry.key {
-                "schema" if field.text()? != SCHEMA => {
-                    return Err(field.wrong(format!("this release reads \"{SCHEMA}\"")));
-                }
-                "schema" => {}
-                "name" => name = name.or(Some(field.text()?)),
-                "vars" => declared = field.entries()?.into_iter().map(|entry| entry.key.to_owned()).collect(),
-                "request_id" => request_id = Some(field.text()?),
-                "schedule" => schedule = Some(ScheduleTable::read(field)?),
-                "defaults" => defaults = Some(field.clone()),
-                "job" => match field.value.get_ref() {
-                    DeValue::Array(all) if all.len() > MAX_JOBS => {
-                        let message = format!("{}: {} jobs, {MAX_JOBS} at most", document.name, all.len());
-                        return Err(Failure::usage("", message)
-                            .hint("use one job with `array = ...` for jobs that differ only in their values"));
-                    }
-                    DeValue::Array(_) => jobs = field.items()?,
-                    _ => {
-                        return Err(field.wrong("not a list of jobs; begin each with `[[job]]`, in double brackets"));
-                    }
-                },
-                key if job::OWN.contains(&key) => {
-                    return Err(field.wrong("this field belongs to a job; put it below a line `[[job]]`"));
-                }
-                key if !share(entry)? => {
-                    let known = [&OWN[..], &fields::SHARED].concat();
-                    return Err(unknown(document, key, key, &entry.span, &known));
-                }
-                _ => {}
-            }
-        }
-        let defaults = defaults.map_or(Ok(Vec::new()), |field: Field<'_>| field.entries())?;
-        for entry in &defaults {
-            if !share(entry)? {
-                return Err(unknown(document, &entry.field.name, entry.key, &entry.span, &fields::SHARED));
-            }
-        }
-        let read = |field: &Field<'d>| {
-            field.charge(shared_bytes)?;
-            let shared_places = all.iter().chain(&defaults).cloned().collect();
-            job::Job::read(field, shared.clone(), name.as_deref(), shared_places, folder)
-        };
-        let schedule = schedule.map(|table| ScheduleTable { name: table.name.or_else(|| name.clone()), ..table });
-        Ok(Self { jobs: jobs.iter().map(read).collect::<Result<_, _>>()?, declared, schedule, request_id })
+/// The top-level settings of a file, and its jobs with their defaults.
+fn tables<'d>(root: &Field<'d>, folder: &Path, above: &Options) -> Result<(JobFile, Vec<Job<'d>>), Failure> {
+    if let Some(version) = root.get("schema")
+        && version.text()? != SCHEMA
+    {
+        return Err(version.wrong(format!("this release reads \"{SCHEMA}\"")));
     }
+    let schema = json_schema();
+    let belongs_to = |table: &str, field: &Field<'_>| schema["$defs"][table]["properties"].get(field.key).is_some();
+    let (mut shared, others): (Vec<_>, Vec<_>) =
+        root.entries()?.into_iter().partition(|field| belongs_to("shared", field));
+    if let Some(field) = others.iter().find(|field| belongs_to("job", field)) {
+        return Err(field.wrong("this field belongs to a job; put it below a line `[[job]]`"));
+    }
+    let mut top: JobFile = deserializer::read(root)?;
+    let name = above.name.as_ref().or(top.name.as_ref());
+    if let Some(schedule) = &mut top.schedule {
+        schedule.name = schedule.name.take().or(name.cloned());
+        if !matches!(schedule.overlap.as_deref(), None | Some("skip" | "queue" | "replace" | "allow")) {
+            return Err(root.nearest(["schedule", "overlap"]).wrong("expected one of skip, queue, replace, allow"));
+        }
+    }
+    if let Some(mut defaults) = root.get("defaults") {
+        defaults.inherited = shared.into();
+        shared = defaults.entries()?;
+    }
+    let Some(mut jobs) = root.get("job") else { return Ok((top, Vec::new())) };
+    match jobs.value.get_ref().as_array().map(|all| all.len()) {
+        None => return Err(jobs.wrong("not a list of jobs; begin each with `[[job]]`, in double brackets")),
+        Some(..=MAX_JOBS) => jobs.inherited = shared.into(),
+        Some(count) => {
+            return Err(jobs
+                .wrong(format!("{count} jobs, {MAX_JOBS} at most"))
+                .hint("use one job with `array = ...` for jobs that differ only in their values"));
+        }
+    }
+    let read = |field| Job::read(field, name.map(String::as_str), folder);
+    let jobs = jobs.items()?.into_iter().map(read).collect::<Result<_, _>>()?;
+    Ok((top, jobs))
 }

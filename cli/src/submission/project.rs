@@ -5,51 +5,40 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use clap::builder::FalseyValueParser;
 use proto::{archives::PROJECT_PATH, v1::PythonEnvironment};
 
+use super::options::Options;
 use crate::{failure::Failure, grammar::staging::StagedInput};
 
-/// The project that goes with a job, and its Python environment.
-#[derive(Debug, Clone, Default, clap::Args)]
-pub struct Project {
-    /// Upload this directory, without what .gitignore and .millgridignore list; each task starts in its own copy
-    #[arg(long, env = "MILLGRID_SUBMIT_SHIP", hide_env = true, value_name = "DIR", help_heading = "Environment")]
-    pub ship: Option<PathBuf>,
-    /// Run in the Python environment of the shipped uv.lock or pyproject.toml, built once per worker
-    #[arg(long, env = "MILLGRID_SUBMIT_UV", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue, help_heading = "Environment")]
-    pub uv: bool,
-    /// Run in a Python environment with the packages of this requirements file, built once per worker
-    #[arg(
-        long,
-        env = "MILLGRID_SUBMIT_REQUIREMENTS",
-        hide_env = true,
-        value_name = "FILE",
-        help_heading = "Environment"
-    )]
-    pub requirements: Option<PathBuf>,
-    /// Only in job files: the earlier job whose project is used.
-    #[arg(skip)]
-    pub ship_of: Option<u64>,
-    /// Only in job files: the earlier job whose Python environment is used.
-    #[arg(skip)]
-    pub environment_of: Option<u64>,
+/// A file or directory that goes with a job.
+#[derive(Debug, Clone)]
+pub enum Upload {
+    /// A path on this machine.
+    Local(PathBuf),
+    /// Only in job files: the upload of this earlier job.
+    Former(u64),
 }
 
-impl Project {
-    /// Merges these options with the script's; these take precedence.
-    pub fn over(self, script: Self) -> Self {
-        let has_project = self.ship.is_some() || self.ship_of.is_some();
-        let has_environment = self.uv || self.requirements.is_some() || self.environment_of.is_some();
-        let Self { ship, ship_of, .. } = if has_project { self.clone() } else { script.clone() };
-        Self { ship, ship_of, ..if has_environment { self } else { script } }
+impl Upload {
+    /// The path, if it is local.
+    pub fn local(&self) -> Option<&Path> {
+        if let Self::Local(path) = self { Some(path) } else { None }
     }
 
-    /// Checks the options, and returns the job's environment. The files that it needs are added to `inputs`.
-    pub fn environment(&self, inputs: &mut Vec<StagedInput>) -> Result<Option<PythonEnvironment>, Failure> {
-        let project = self.ship.as_deref().map(directory).transpose()?;
-        inputs.extend(self.ship_of.map(|job| StagedInput::Former { job, path: PROJECT_PATH.to_owned() }));
-        let Some(file) = &self.requirements else {
+    /// The earlier job, if there is one.
+    pub fn former(&self) -> Option<u64> {
+        if let Self::Former(job) = self { Some(*job) } else { None }
+    }
+}
+
+impl Options {
+    /// Checks the project, and returns the job's environment. The files that it needs are added to the inputs.
+    pub(super) fn environment(&mut self) -> Result<Option<PythonEnvironment>, Failure> {
+        let project = self.ship.as_ref().and_then(Upload::local).map(directory).transpose()?;
+        if let Some(Upload::Former(job)) = self.ship {
+            self.input.push(StagedInput::Former { job, path: PROJECT_PATH.to_owned() });
+        }
+        let Some(Upload::Local(file)) = &self.requirements else {
             return self.uv.then(|| self.check_uv().map(|()| PythonEnvironment::default())).transpose();
         };
         if self.uv {
@@ -59,19 +48,19 @@ impl Project {
         let path = place_of(file, project.as_deref())?;
         // The file is sent by itself, so that it also arrives without a project, or if it is ignored.
         let input = StagedInput::Local { file: file.clone(), path: path.clone() };
-        if !inputs.contains(&input) {
-            inputs.push(input);
+        if !self.input.contains(&input) {
+            self.input.push(input);
         }
         Ok(Some(PythonEnvironment { requirements: path, python: String::new() }))
     }
 
     fn check_uv(&self) -> Result<(), Failure> {
         match &self.ship {
-            Some(project) if !project.join("pyproject.toml").is_file() => {
+            Some(Upload::Local(project)) if !project.join("pyproject.toml").is_file() => {
                 Err(Failure::usage("uv", format!("there is no `pyproject.toml` in `{}`", project.display()))
                     .hint("ship the directory that has it, or name a requirements file with `--requirements`"))
             }
-            None if self.ship_of.is_none() => {
+            None => {
                 Err(Failure::usage("uv", "there is no project to build").hint("send it with `--ship`, e.g. `--ship .`"))
             }
             _ => Ok(()),

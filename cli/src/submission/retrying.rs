@@ -2,40 +2,18 @@
 
 use proto::v1::{Cause, RetryPolicy, RetryRule};
 
+use super::options::RetryOptions;
 use crate::{
     failure::Failure,
     grammar::{
         duration::proto_duration,
-        retrying::{self, Backoff, MemoryGrowth, RetryOn},
+        retrying::{self, MemoryGrowth, RetryOn},
     },
 };
 
-/// The options that select and delay retries. `--retries` sets their number.
-#[derive(Debug, Clone, Default, clap::Args)]
-pub struct RetryOptions {
-    /// Retry only after these causes: exit_code, exit_code=75,76, signal, out_of_memory, time_limit; may be repeated [default: all four]
-    #[arg(long, env = "MILLGRID_SUBMIT_RETRY_ON", hide_env = true, value_parser = retrying::retry_on, value_name = "CAUSE,...", help_heading = "Retries")]
-    pub retry_on: Vec<RetryOn>,
-    /// Delay before a retry, which doubles from MIN up to MAX [default: 1s..5m]
-    #[arg(long, env = "MILLGRID_SUBMIT_BACKOFF", hide_env = true, value_parser = retrying::backoff, value_name = "MIN..MAX", allow_hyphen_values = true, help_heading = "Retries")]
-    pub backoff: Option<Backoff>,
-    /// Retry a task that ran out of memory with FACTOR times as much, up to MAX, e.g. 1.5..32G
-    #[arg(long, env = "MILLGRID_SUBMIT_MEM_GROWTH", hide_env = true, value_parser = retrying::growth, value_name = "FACTOR[..MAX]", allow_hyphen_values = true, help_heading = "Retries")]
-    pub mem_growth: Option<MemoryGrowth>,
-}
-
 impl RetryOptions {
-    /// Merges these options with the script's; these take precedence.
-    pub fn over(self, script: Self) -> Self {
-        Self {
-            retry_on: if self.retry_on.is_empty() { script.retry_on } else { self.retry_on },
-            backoff: self.backoff.or(script.backoff),
-            mem_growth: self.mem_growth.or(script.mem_growth),
-        }
-    }
-
     /// The policy of a job that asks for `memory_mib`, if it does.
-    pub fn policy(self, retries: u32, memory_mib: Option<u64>) -> Result<RetryPolicy, Failure> {
+    pub fn policy(self, memory_mib: Option<u64>) -> Result<RetryPolicy, Failure> {
         let mut rules: Vec<RetryRule> = self.retry_on.into_iter().flat_map(|RetryOn(rules)| rules).collect();
         if let Some(growth) = self.mem_growth {
             if rules.is_empty() {
@@ -53,7 +31,7 @@ impl RetryOptions {
             check_growth(growth, memory_mib)?;
         }
         Ok(RetryPolicy {
-            retries,
+            retries: self.retries.unwrap_or_default(),
             min_backoff: self.backoff.map(|backoff| proto_duration(backoff.min)),
             max_backoff: self.backoff.map(|backoff| proto_duration(backoff.max)),
             rules,
@@ -81,7 +59,7 @@ mod tests {
     fn check(retry_on: &[&str], growth: Option<&str>, expected: &[(Cause, u32)]) {
         let retry_on = retry_on.iter().map(|text| retrying::retry_on(text).unwrap()).collect();
         let mem_growth = growth.map(|text| retrying::growth(text).unwrap());
-        let policy = RetryOptions { retry_on, backoff: None, mem_growth }.policy(2, Some(100)).unwrap();
+        let policy = RetryOptions { retry_on, mem_growth, ..RetryOptions::default() }.policy(Some(100)).unwrap();
         let found: Vec<_> = policy.rules.iter().map(|rule| (rule.cause(), rule.memory_factor_milli)).collect();
         assert_eq!(found, expected);
     }

@@ -30,14 +30,15 @@ pub fn of_script(name: &str, head: &str) -> Result<Option<(Request, Option<Strin
 /// Completes the final options of a job whose script has `#SBATCH` lines, and returns what is left to ask the grid. The
 /// submitter's own queue, cpus and memory override the header's.
 pub fn complete(options: &mut Options, shape: Shape, mut placement: Placement) -> Placement {
-    let shape = shape.fit(&mut options.nodes);
+    let shape = shape.fit(options);
     if options.queue.is_some() {
         placement.partitions.clear();
     }
-    placement.all_cpus &= options.cpus == shape.cpu_milli;
-    placement.all_memory &= options.mem.is_none();
-    if options.mem.is_none() {
-        options.mem = shape.memory(options.cpus.unwrap_or(DEFAULT_CPU_MILLI), options.gpus.unwrap_or_default());
+    placement.all_cpus &= options.resources.cpus == shape.cpu_milli;
+    placement.all_memory &= options.resources.mem.is_none();
+    if options.resources.mem.is_none() {
+        options.resources.mem = shape
+            .memory(options.resources.cpus.unwrap_or(DEFAULT_CPU_MILLI), options.resources.gpus.unwrap_or_default());
         placement.shape = shape;
     }
     let env = variables::basic(options, &shape);
@@ -72,9 +73,12 @@ module load x
     fn what_means_the_same_is_read_and_the_rest_is_named() {
         let (Request { options, placement, .. }, note) = of_script("job.sh", SCRIPT).unwrap().unwrap();
         assert_eq!(options.name.as_deref(), Some("fit{{job}}"));
-        assert_eq!((options.cpus, options.mem, options.priority), (Some(4000), Some(4000), Some(-100)));
+        assert_eq!(
+            (options.resources.cpus, options.resources.mem, options.priority),
+            (Some(4000), Some(4000), Some(-100))
+        );
         assert_eq!(options.time, Some(Duration::from_secs(36 * 3600)));
-        let array = options.array.unwrap();
+        let array = options.tasks.array.unwrap();
         assert_eq!((array.ranges[0].last, array.ranges[0].step, array.max_running), (99, 3, Some(10)));
         assert_eq!((options.after.len(), options.after_any.len()), (2, 1));
         assert_eq!(
@@ -92,9 +96,9 @@ module load x
         let (Request { options, shape, placement }, _) = of_script("s", &format!("#SBATCH {header}")).unwrap().unwrap();
         let mut options = command_line.over(options);
         complete(&mut options, shape, placement);
-        let constraints: String = options.needs.constraint.iter().map(Constraint::text).collect();
-        let (cpus, gpus) = (options.cpus.unwrap_or(1000) / 1000, options.gpus.unwrap_or(0));
-        format!("{cpus} {} {gpus} {constraints}", options.mem.unwrap_or(0)).trim_end().to_owned()
+        let constraints: String = options.constraint.iter().map(Constraint::text).collect();
+        let (cpus, gpus) = (options.resources.cpus.unwrap_or(1000) / 1000, options.resources.gpus.unwrap_or(0));
+        format!("{cpus} {} {gpus} {constraints}", options.resources.mem.unwrap_or(0)).trim_end().to_owned()
     }
 
     /// The expected values are what Slurm 22.05 allocates.
@@ -116,20 +120,26 @@ module load x
         ] {
             assert_eq!(size(header, Options::default()), expected, "{header}");
         }
-        assert_eq!(size("--mem-per-cpu=2G -c8", Options { cpus: Some(4000), ..Options::default() }), "4 8192 0");
+        let mut four_cpus = Options::default();
+        four_cpus.resources.cpus = Some(4000);
+        assert_eq!(size("--mem-per-cpu=2G -c8", four_cpus), "4 8192 0");
     }
 
     /// Nodes x processes, the cpus and GPUs of one node, and `SLURM_TASKS_PER_NODE`.
     fn spread(header: &str, nodes: Option<u32>) -> String {
         let (Request { mut options, shape, placement }, _) =
             of_script("s", &format!("#SBATCH {header}")).unwrap().unwrap();
-        options.nodes.count = nodes.or(options.nodes.count);
+        options.nodes = nodes.or(options.nodes);
         complete(&mut options, shape, placement);
-        let Some((count, procs)) = options.nodes.count.zip(options.nodes.procs) else { return "one".to_owned() };
-        assert_eq!(options.nodes.launch, Some(Launch::First));
+        let Some((count, procs)) = options.nodes.zip(options.procs) else { return "one".to_owned() };
+        assert_eq!(options.launch, Some(Launch::First));
         let shares = options.env.iter().find(|variable| variable.name() == "SLURM_TASKS_PER_NODE");
         let Some(Variable::Given(_, shares)) = shares else { panic!("{header}: no tasks per node") };
-        format!("{count}x{procs} {} {} {shares}", options.cpus.unwrap_or(1000) / 1000, options.gpus.unwrap_or(0))
+        format!(
+            "{count}x{procs} {} {} {shares}",
+            options.resources.cpus.unwrap_or(1000) / 1000,
+            options.resources.gpus.unwrap_or(0)
+        )
     }
 
     #[test]

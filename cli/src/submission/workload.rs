@@ -27,7 +27,7 @@ pub struct Workload {
 impl Workload {
     /// Whether the script or the rows come from stdin.
     pub fn reads_stdin(&self) -> bool {
-        self.script.first().is_some_and(|script| script == "-") || self.options.reads_stdin()
+        self.script.first().is_some_and(|script| script == "-") || self.options.tasks.reads_stdin()
     }
 
     /// Builds the jobs, and prints their notes. Nothing is uploaded yet.

@@ -155,7 +155,7 @@ async fn copy(
 async fn give_up(grid: &client::Grid, job_id: u64, quiet: bool, failure: Failure) {
     if let Failure::Grid(error) = &failure {
         // Another `run` of the same request writes now.
-        if error.reason() == "NEWER_CALL" {
+        if error.has_reason(proto::ErrorReason::NewerCall) {
             return;
         }
         if matches!(error.code(), Code::PermissionDenied | Code::Unimplemented | Code::InvalidArgument) {

@@ -1,4 +1,4 @@
-//! The jobs that a changing verb is for: named by selectors, or found by filters and confirmed.
+//! Selects the jobs that a command changes: by selectors, or by filters with a confirmation.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -145,7 +145,7 @@ impl SelectedJobs {
             match change(id, tasks).await {
                 Ok(job) => rows.extend(format.map(|_| view::job::Job::from(&job))),
                 Err(failure) if self.by_filter && failure.is_refusal() => {
-                    failure.report(crate::view::output::is_json(format), "millgrid");
+                    failure.report(view::output::is_json(format), "millgrid");
                     code = code.max(failure.exit_code());
                 }
                 Err(failure) => return Err(failure),

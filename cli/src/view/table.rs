@@ -1,4 +1,4 @@
-//! Tables for people, fitted to the width that there is.
+//! Tables that are fitted to the terminal's width.
 
 use comfy_table::{Cell, Color, ContentArrangement, presets::NOTHING};
 use unicode_width::UnicodeWidthStr;

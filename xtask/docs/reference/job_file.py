@@ -10,8 +10,11 @@ from .sources import Programs
 Schema = dict[str, Any]
 
 #: The names of JSON's types in TOML, and names for the schema's definitions that are strings with a syntax.
-TYPES = {"object": "table", "#/$defs/time": "duration", "#/$defs/size": "size", "#/$defs/ranges": "ranges"}
-TYPES |= {"#/$defs/digits": "integer", "#/$defs/count": "integer", "#/$defs/word": "string"}
+TYPES = {"object": "table", "#/$defs/Ranges": "ranges", "#/$defs/Word": "string"}
+TYPES |= {f"#/$defs/{name}": "duration" for name in ("Time", "TimeOrZero", "ReadyTime")}
+TYPES |= {f"#/$defs/{name}": "size" for name in ("Mebibytes", "Gibibytes")}
+#: A maximum from here on is only that of the number's type.
+UNBOUNDED = 2**32 - 1
 
 INTRODUCTION = """\
 These are the keys of the TOML file that `millgrid submit -f` reads. [Job files](../guide/job-files.md) has an example.
@@ -34,6 +37,7 @@ def sections(programs: Programs) -> list[tuple[str, str, list[tuple[str, str, st
     """Returns the heading, the introduction and the keys of each part of a job file."""
     root: Schema = json.loads(programs.run("millgrid", "schema", "job"))
     job, shared = root["$defs"]["job"]["properties"], root["$defs"]["shared"]["properties"]
+    job = {key: one for key, one in job.items() if key not in shared}
     own = {key: one for key, one in root["properties"].items() if key not in shared}
     top = [(key, ", ".join(_types(root, one)), one.get("description", "")) for key, one in own.items()]
     return [
@@ -76,13 +80,17 @@ def _types(root: Schema, schema: Schema) -> list[str]:
     if "const" in schema:
         return [code(json.dumps(schema["const"]))]
     if "type" in schema:
-        bounds = f" ({schema['minimum']:,} to {schema['maximum']:,})" if {"minimum", "maximum"} <= set(schema) else ""
-        return [f"{TYPES.get(schema['type'], schema['type'])}{bounds}"]
+        is_bounded = "minimum" in schema and schema.get("maximum", UNBOUNDED) < UNBOUNDED
+        bounds = f" ({schema['minimum']:,} to {schema['maximum']:,})" if is_bounded else ""
+        name = schema["type"] if isinstance(schema["type"], str) else schema["type"][0]
+        return [f"{TYPES.get(name, name)}{bounds}"]
     if "$ref" in schema:
         return _types(root, _referred(root, schema))
     by_name: dict[str, str] = {}
     for name in (name for one in schema["anyOf"] for name in _types(root, one)):
         by_name.setdefault(name.split()[0], name)
+    if by_name.keys() & {"integer", "number"}:
+        by_name.pop("string", None)
     return list(by_name.values())
 
 

@@ -25,14 +25,14 @@ const CLI_LAYERS: [&[&str]; 9] = [
 
 /// The structs that may have public fields: arguments and answers, not state.
 const RECORDS: [&str; 16] = [
-    "Asker",
+    "CallOrigin",
     "Audited",
     "Build",
     "CallId",
     "Expression",
     "FleetDone",
     "FleetOrder",
-    "Look",
+    "PoolEvaluation",
     "Metrics",
     "Parts",
     "Patterns",
@@ -265,7 +265,7 @@ mod tests {
     fn fields_are_open_only_in_records() {
         let files = [
             ("a", "struct Desk { hash: [u8; 32], pub(super) now_ms: u64 }"),
-            ("b", "struct Asker { pub call: u64 }\nstruct Held(u32);\npub fn held() {}"),
+            ("b", "struct CallOrigin { pub call: u64 }\nstruct Held(u32);\npub fn held() {}"),
             ("b/c", "impl super::Held {}"),
         ];
         check(fields, &files, &["a", "b/c"]);

@@ -24,7 +24,9 @@ const BACKUP_AGE_THRESHOLD: Duration = Duration::from_secs(3_600);
 pub async fn finding(grid: &client::Grid, status: &ClusterStatus) -> Option<Finding> {
     let listed = grid.until(Instant::now() + LIST_TIMEOUT).cluster().backups(ListBackupsRequest {}).await;
     match listed {
-        Err(error) if error.reason() == "BACKUP_FAILED" => Some(Finding::wrong(NAME, error.to_string(), error.hint())),
+        Err(error) if error.has_reason(proto::ErrorReason::BackupFailed) => {
+            Some(Finding::wrong(NAME, error.to_string(), error.hint()))
+        }
         Err(error) if error.code() == Code::PermissionDenied => overdue(status),
         Err(error) => overdue(status).or_else(|| Some(Finding::doubtful(NAME, error.to_string(), error.hint()))),
         Ok(listed) => overdue(status).or_else(|| Some(newest(&listed))),

@@ -1,4 +1,4 @@
-//! Contexts in the user's configuration, written by the program: everything else in the file stays as it is, comments too.
+//! Writes contexts to the user's configuration, and preserves the rest of the file with its comments.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! The project's own file, `.millgrid.toml` in the current directory: whether it is followed.
+//! Decides whether to trust `.millgrid.toml` in the current directory.
 //!
 //! The file comes from the folder's author. A file of one's own may set a queue, a format, or which of one's contexts
 //! is meant. A file that names a grid would have scripts and data sent there, and another user's file may say anything:

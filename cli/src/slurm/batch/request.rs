@@ -9,7 +9,7 @@ use super::super::{
 };
 use crate::{
     failure::Failure,
-    grammar::{needs::DEFAULT_CPU_MILLI, pairs::Variable, retrying::slurm},
+    grammar::{needs::DEFAULT_CPU_MILLI, pairs::Variable, slurm},
     submission::{
         options::Options,
         sbatch::{OptionError, Placement, Request, getopt::ParsedArgs, read, variables},
@@ -51,11 +51,12 @@ impl BatchRequest {
             .into_string()
             .map_err(|path| Failure::local(format!("the path {path:?} is not UTF-8 text")))?;
         let Request { mut options, shape, placement } = Request::take(given).map_err(OptionError::into_failure)?;
-        let shape = shape.fit(&mut options.nodes);
+        let shape = shape.fit(&mut options);
         let placement = Placement { needs_partition: true, shape, ..placement };
         options.name.get_or_insert_with(|| template::literal(name).into_owned());
-        let scaled = shape.memory(options.cpus.unwrap_or(DEFAULT_CPU_MILLI), options.gpus.unwrap_or_default());
-        options.mem = options.mem.or(scaled);
+        let scaled = shape
+            .memory(options.resources.cpus.unwrap_or(DEFAULT_CPU_MILLI), options.resources.gpus.unwrap_or_default());
+        options.resources.mem = options.resources.mem.or(scaled);
         options.env = variables::surroundings(&options, &shape, &directory);
         let (surroundings, warning) = surroundings(given, &options, directory, streams)?;
         let export = read(given, "export", Export::parse).map_err(OptionError::into_failure)?.unwrap_or_default();
@@ -84,7 +85,7 @@ fn surroundings(
     };
     let default = match streams {
         Streams::Mirrored => None,
-        Streams::Files if options.array.is_some() => Some("slurm-%A_%a.out".to_owned()),
+        Streams::Files if options.tasks.array.is_some() => Some("slurm-%A_%a.out".to_owned()),
         Streams::Files => Some("slurm-%j.out".to_owned()),
     };
     let output = file(given.take("output").or(default)).unwrap_or_default();

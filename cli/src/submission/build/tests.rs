@@ -45,7 +45,10 @@ fn options_become_a_spec() {
     let spec = built.spec;
     assert_eq!(spec.name, "sim");
     assert_eq!(spec.queue, "night");
-    assert_eq!(spec.resources.unwrap(), Resources { cpu_milli: 500, memory_mib: 1536, gpus: 0, scratch_gib: 0 });
+    assert_eq!(
+        spec.resources.unwrap(),
+        proto::v1::Resources { cpu_milli: 500, memory_mib: 1536, gpus: 0, scratch_gib: 0 }
+    );
     assert_eq!(spec.time_limit.unwrap().seconds, 5400);
     assert_eq!((spec.max_running, spec.retry.unwrap().retries), (2, 3));
     assert!(spec.outputs[0].optional);

@@ -1,6 +1,6 @@
 //! A TOML document whose values know where they stand, so that a mistake is shown in its place.
 
-use std::{borrow::Cow, fmt::Display, ops::Range, str::FromStr};
+use std::{fmt::Display, ops::Range, rc::Rc};
 
 use toml::{
     Spanned,
@@ -10,11 +10,13 @@ use toml::{
 use super::vars::Vars;
 use crate::{
     failure::{Failure, excerpt},
-    grammar::{Malformed, words},
+    grammar::words,
 };
 
 /// Bytes that each element of a list or table counts toward what a file expands to, beside its text.
 const ELEMENT_BYTES: usize = 16;
+/// The tables that a job merges with their defaults key by key. Any other value replaces its default.
+const MERGED_TABLES: [&str; 5] = ["labels", "env", "secrets", "resources", "retry"];
 
 /// The text and the name of a file.
 #[derive(Debug, Clone, Copy)]
@@ -48,37 +50,59 @@ impl<'t> Document<'t> {
     }
 }
 
-/// A value, its name from its table on, and what fills in its placeholders.
+/// A value of the document, with its position.
 #[derive(Debug, Clone)]
 pub struct Field<'d> {
-    /// The document that contains the value.
-    pub document: Document<'d>,
-    /// The dotted name, e.g. `resources.mem`.
-    pub name: String,
+    document: Document<'d>,
+    /// The dotted name, e.g. `job.resources.mem`.
+    name: String,
+    /// The last part of the name.
+    pub key: &'d str,
+    key_span: Range<usize>,
     /// The value itself.
     pub value: &'d Spanned<DeValue<'d>>,
     /// The variables of the whole file.
     pub vars: &'d Vars,
+    /// For a table: the defaults, which its own entries override.
+    pub inherited: Rc<[Field<'d>]>,
+    /// For a table: the keys that another type has read.
+    pub taken: &'static [&'static str],
 }
 
 impl<'d> Field<'d> {
+    /// The whole document.
+    pub fn root(document: Document<'d>, value: &'d Spanned<DeValue<'d>>, vars: &'d Vars) -> Self {
+        Self {
+            document,
+            name: String::new(),
+            key: "",
+            key_span: 0..0,
+            value,
+            vars,
+            inherited: Rc::default(),
+            taken: &[],
+        }
+    }
+
     /// A failure that shows this value.
     pub fn wrong(&self, message: impl Display) -> Failure {
-        let (place, excerpt) = self.place();
-        Failure::usage("", format!("{place}: {message}"))
-            .hint("`millgrid schema job` describes every field")
-            .excerpt(excerpt)
+        self.locate(&self.name, Failure::usage("", message).hint("`millgrid schema job` describes every field"))
     }
 
-    /// File, line and field, and the line.
-    pub fn place(&self) -> (String, Vec<String>) {
+    /// Adds this value's position to a failure.
+    pub fn locate(&self, name: &str, failure: Failure) -> Failure {
         let (place, excerpt) = self.document.show(&self.value.span());
-        (format!("{place}: `{}`", self.name), excerpt)
+        failure.at(&format!("{place}: `{name}`")).excerpt(excerpt)
     }
 
-    /// The failure for an unknown key in this table.
-    pub fn unknown(&self, key: &str, span: &Range<usize>, known: &[&str]) -> Failure {
-        unknown(self.document, &format!("{}.{key}", self.name), key, span, known)
+    /// The failure for a key that is none of `known`.
+    pub fn unknown(&self, known: &[&str]) -> Failure {
+        let (place, excerpt) = self.document.show(&self.key_span);
+        let failure = Failure::usage("", format!("{place}: there is no field `{}`", self.name)).excerpt(excerpt);
+        failure.hint(match words::nearest(self.key, known.iter().copied()) {
+            Some(near) => format!("did you mean `{near}`?"),
+            None => format!("valid fields: {}", known.join(", ")),
+        })
     }
 
     /// Counts bytes that the file expands to; a failure at this value once they are too many.
@@ -109,83 +133,63 @@ impl<'d> Field<'d> {
         }
     }
 
-    /// Parses the value with the grammar of the equivalent command-line option.
-    pub fn parsed<T>(&self, grammar: impl FnOnce(&str) -> Result<T, Malformed>) -> Result<T, Failure> {
-        grammar(&self.word()?).map_err(|problem| self.wrong(problem))
-    }
-
-    /// A whole number within these bounds.
-    pub fn whole<T: FromStr + PartialOrd + Display>(&self, least: T, most: T) -> Result<T, Failure> {
-        let word = self.word()?;
-        let digits = word.strip_prefix('-').unwrap_or(&word);
-        let plain = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
-        let number =
-            plain.then(|| word.parse::<T>().ok()).flatten().filter(|number| *number >= least && *number <= most);
-        number.ok_or_else(|| self.wrong(format!("not a whole number from {least} to {most}")))
-    }
-
-    /// True or false.
-    pub fn flag(&self) -> Result<bool, Failure> {
-        match self.value.get_ref() {
-            DeValue::Boolean(value) => Ok(*value),
-            other => Err(self.wrong(format!("{} instead of true or false", kind(other)))),
-        }
-    }
-
     /// The elements of a list.
-    pub fn items(&self) -> Result<Vec<Field<'d>>, Failure> {
+    pub fn items(&self) -> Result<Vec<Self>, Failure> {
         match self.value.get_ref() {
             DeValue::Array(items) => {
                 self.charge(items.len().saturating_mul(ELEMENT_BYTES))?;
                 Ok(items.iter().map(|value| Field { value, ..self.clone() }).collect())
             }
+            DeValue::String(text) => {
+                let words = shlex::split(text).unwrap_or_else(|| vec![text.to_string()]);
+                Err(self
+                    .wrong("a string instead of a list")
+                    .hint(format!("write its words: {}", toml_edit::Array::from_iter(words))))
+            }
             other => Err(self.wrong(format!("{} instead of a list", kind(other)))),
         }
     }
 
-    /// The entries of a table, in the order in which they were written.
-    pub fn entries(&self) -> Result<Vec<Entry<'d>>, Failure> {
-        match self.value.get_ref() {
-            DeValue::Table(table) => {
-                self.charge(table.iter().map(|(key, _)| key.get_ref().len() + ELEMENT_BYTES).sum())?;
-                Ok(entries(table, self.document, &format!("{}.", self.name), self.vars))
+    /// The entries of a table: the inherited ones, then its own in the order in which they were written.
+    pub fn entries(&self) -> Result<Vec<Self>, Failure> {
+        let DeValue::Table(table) = self.value.get_ref() else {
+            return Err(
+                self.wrong(format!("{} instead of a table such as `{{ a = ... }}`", kind(self.value.get_ref())))
+            );
+        };
+        let dot = if self.name.is_empty() { "" } else { "." };
+        let mut own = Vec::new();
+        for (key, value) in table {
+            let (key_span, key) = (key.span(), key.get_ref().as_ref());
+            // Every value below repeats the name, so a long one is cut short.
+            let name = format!("{:.100}{dot}{key:.100}", self.name);
+            let mut field = Self { name, key, key_span, ..Self::root(self.document, value, self.vars) };
+            if MERGED_TABLES.contains(&key)
+                && let Some(default) =
+                    self.inherited.iter().find(|default| default.key == key && default.value.get_ref().is_table())
+            {
+                field.inherited = default.entries()?.into();
             }
-            other => Err(self.wrong(format!("{} instead of a table such as `{{ a = ... }}`", kind(other)))),
+            own.push(field);
         }
+        own.sort_by_key(|field| field.key_span.start);
+        let inherited = self.inherited.iter().filter(|default| !table.contains_key(default.key)).cloned();
+        let all: Vec<Self> = inherited.chain(own).filter(|field| !self.taken.contains(&field.key)).collect();
+        self.charge(all.iter().map(|field| field.key.len() + ELEMENT_BYTES).sum())?;
+        Ok(all)
     }
-}
 
-/// A key and its value.
-#[derive(Debug, Clone)]
-pub struct Entry<'d> {
-    /// The key as it reads.
-    pub key: &'d str,
-    /// The key's position in the file.
-    pub span: Range<usize>,
-    /// The value.
-    pub field: Field<'d>,
-}
+    /// The entry of a table with this key.
+    pub fn get(&self, key: &str) -> Option<Self> {
+        self.entries().ok()?.into_iter().find(|field| field.key == key)
+    }
 
-/// The entries of a table in the order in which they were written.
-pub fn entries<'d>(table: &'d DeTable<'d>, document: Document<'d>, prefix: &str, vars: &'d Vars) -> Vec<Entry<'d>> {
-    let entry = |(key, value): (&'d Spanned<Cow<'d, str>>, &'d Spanned<DeValue<'d>>)| {
-        // Every value below repeats the name, so a long one is cut short.
-        let field = Field { document, name: format!("{prefix:.100}{:.100}", key.get_ref()), value, vars };
-        Entry { key: key.get_ref(), span: key.span(), field }
-    };
-    let mut entries: Vec<Entry<'d>> = table.iter().map(entry).collect();
-    entries.sort_by_key(|entry| entry.span.start);
-    entries
-}
-
-/// The failure for an unknown field.
-pub fn unknown(document: Document<'_>, name: &str, key: &str, span: &Range<usize>, known: &[&str]) -> Failure {
-    let (place, excerpt) = document.show(span);
-    let failure = Failure::usage("", format!("{place}: there is no field `{name}`")).excerpt(excerpt);
-    failure.hint(match words::nearest(key, known.iter().copied()) {
-        Some(near) => format!("did you mean `{near}`?"),
-        None => format!("valid fields: {}", known.join(", ")),
-    })
+    /// The deepest value that exists along a path of keys.
+    pub fn nearest<'k>(&self, path: impl IntoIterator<Item = &'k str>) -> Self {
+        path.into_iter()
+            .try_fold(self.clone(), |field, key| field.get(key).ok_or(Box::new(field)))
+            .unwrap_or_else(|last| *last)
+    }
 }
 
 /// The name of a value's type, for a message.

@@ -92,7 +92,7 @@ const FIELDS: &str = include_str!("cases.txt");
 
 #[test]
 fn the_schema_takes_and_refuses_what_the_parser_does() {
-    let schema: serde_json::Value = serde_json::from_str(JSON_SCHEMA).unwrap();
+    let schema = json_schema();
     let check = |text: &str, taken: bool| {
         let parsed = read_text(text, &[]);
         assert_eq!(

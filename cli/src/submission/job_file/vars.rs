@@ -50,11 +50,6 @@ impl Vars {
         self.values.keys().map(String::as_str)
     }
 
-    /// The bytes that the file has expanded to so far.
-    pub fn expanded_bytes(&self) -> usize {
-        self.expanded_bytes.get()
-    }
-
     /// Counts bytes that the file expands to; an error once they exceed [`MAX_EXPANDED_BYTES`].
     pub fn charge(&self, bytes: usize) -> Result<(), String> {
         let total = self.expanded_bytes.get().saturating_add(bytes);

@@ -9,7 +9,10 @@ use crate::{
         Malformed, array,
         slurm::{self, After},
     },
-    submission::{options::Options, sbatch::getopt::ParsedArgs},
+    submission::{
+        options::{ArrayOptions, Options},
+        sbatch::getopt::ParsedArgs,
+    },
 };
 
 /// An option whose value can't be read or can't be met.
@@ -44,7 +47,10 @@ impl Request {
     pub fn take(given: &mut ParsedArgs) -> Result<Self, OptionError> {
         let mut options = Options {
             name: given.take("job-name").map(|name| template::literal(&name).into_owned()),
-            array: read(given, "array", |text| array::parse(without_brackets(text).as_str()))?,
+            tasks: ArrayOptions {
+                array: read(given, "array", |text| array::parse(without_brackets(text).as_str()))?,
+                ..ArrayOptions::default()
+            },
             time: read(given, "time", slurm::time_limit)?.flatten(),
             priority: priority(given)?,
             at: read(given, "begin", slurm::begin)?.flatten(),
@@ -56,9 +62,9 @@ impl Request {
         for name in ["account", "comment", "wckey"] {
             options.label.extend(given.take(name).and_then(|value| slurm::label(name, &value)));
         }
-        options.needs.constraint = read_list(given, "constraint", slurm::constraints)?;
-        options.needs.prefer = read_list(given, "prefer", slurm::constraints)?;
-        options.needs.license = read_list(given, "licenses", slurm::licenses)?;
+        options.constraint = read_list(given, "constraint", slurm::constraints)?;
+        options.prefer = read_list(given, "prefer", slurm::constraints)?;
+        options.license = read_list(given, "licenses", slurm::licenses)?;
         let dependencies = read_list(given, "dependency", slurm::dependencies)?;
         let of = |kind| dependencies.jobs.iter().filter(|(one, _)| *one == kind).map(|(_, job)| *job).collect();
         (options.after, options.after_any) = (of(After::Success), of(After::Any));

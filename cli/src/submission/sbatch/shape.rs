@@ -16,7 +16,7 @@ use crate::{
         resources,
         slurm::{self, Gpus, count},
     },
-    submission::{nodes::Nodes, options::Options, sbatch::getopt::ParsedArgs},
+    submission::{options::Options, sbatch::getopt::ParsedArgs},
 };
 
 /// The worker's label that a GPU's type is compared with.
@@ -62,7 +62,7 @@ impl Shape {
             return Err(OptionError { option: if per_node.is_some() { "ntasks-per-node" } else { "ntasks" }, problem });
         }
         let nodes = (nodes > 1).then_some(nodes as u32);
-        options.nodes.count = nodes;
+        options.nodes = nodes;
         let cpu_milli_per_process = read(given, "cpus-per-task", resources::cpu_milli)?;
         // With `--overcommit`, all processes share the cpus of one.
         let slots = if given.flag("overcommit") { Some(1) } else { on_node };
@@ -70,14 +70,14 @@ impl Shape {
             .then(|| cpu_milli_per_process.unwrap_or(DEFAULT_CPU_MILLI).saturating_mul(slots.unwrap_or(1)));
         let of_gpus = read(given, "cpus-per-gpu", resources::cpu_milli)?.filter(|_| gpus.count > 0);
         let of_gpus = of_gpus.map(|milli| milli.saturating_mul(gpus.count.into()));
-        options.cpus = of_processes.max(of_gpus).max(read(given, "mincpus", resources::cpu_milli)?);
-        options.gpus = (gpus.count > 0).then_some(gpus.count);
-        options.needs.constraint.extend(gpus.model.filter(|_| gpus.count > 0).map(|model| Constraint {
+        options.resources.cpus = of_processes.max(of_gpus).max(read(given, "mincpus", resources::cpu_milli)?);
+        options.resources.gpus = (gpus.count > 0).then_some(gpus.count);
+        options.constraint.extend(gpus.model.filter(|_| gpus.count > 0).map(|model| Constraint {
             label: GPU_MODEL_LABEL.to_owned(),
             values: vec![model],
             ..Constraint::default()
         }));
-        options.scratch = read(given, "tmp", slurm::mib)?.flatten().map(|mib| mib.div_ceil(1024));
+        options.resources.scratch = read(given, "tmp", slurm::mib)?.flatten().map(|mib| mib.div_ceil(1024));
         match given.take("exclusive").as_deref() {
             Some("") => placement.all_cpus = true,
             Some(_) => given.decline("exclusive=user"),
@@ -90,7 +90,7 @@ impl Shape {
         };
         let (mib, mib_per_cpu, mib_per_gpu) = (memory("mem")?, memory("mem-per-cpu")?, memory("mem-per-gpu")?);
         // No shell fits into 1 MiB. Snakemake asks for it for arrays whose rules name no memory.
-        options.mem = mib.filter(|mib| *mib > 1);
+        options.resources.mem = mib.filter(|mib| *mib > 1);
         if mib == Some(1) {
             given.decline("mem=1");
         }
@@ -99,7 +99,7 @@ impl Shape {
             processes,
             per_node,
             cpu_milli_per_process,
-            cpu_milli: options.cpus,
+            cpu_milli: options.resources.cpus,
             mib_per_cpu,
             mib_per_gpu,
         })
@@ -117,11 +117,11 @@ impl Shape {
 
     /// Completes a multi-node job's final options as Slurm means them. Returns this shape, with the nodes and processes
     /// that `--nodes` and `--procs` may have changed.
-    pub fn fit(self, nodes: &mut Nodes) -> Self {
-        let Some(count) = nodes.count else { return self };
+    pub fn fit(self, options: &mut Options) -> Self {
+        let Some(count) = options.nodes else { return self };
         let asked = self.total().div_ceil(self.width()).max(self.per_node.unwrap_or(1));
-        let procs = u64::from(*nodes.procs.get_or_insert(asked as u32));
-        nodes.launch.get_or_insert(Launch::First);
+        let procs = u64::from(*options.procs.get_or_insert(asked as u32));
+        options.launch.get_or_insert(Launch::First);
         if (Some(count), procs) == (self.nodes, asked) {
             return self;
         }

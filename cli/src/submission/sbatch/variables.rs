@@ -17,18 +17,18 @@ fn given(name: &str, value: impl ToString) -> Variable {
 
 /// `SLURM_JOB_ID`. Scripts name files and query themselves by it, so each element of an array has its own.
 fn id(options: &Options) -> String {
-    format!("{{{}}}", if options.is_array() { task_id::PLACEHOLDER } else { "job" })
+    format!("{{{}}}", if options.tasks.is_array() { task_id::PLACEHOLDER } else { "job" })
 }
 
 /// The variables that tell tasks apart and size their work.
 pub fn basic(options: &Options, shape: &Shape) -> Vec<Variable> {
     let mut variables = vec![given("SLURM_JOB_ID", id(options))];
-    if options.is_array() {
+    if options.tasks.is_array() {
         variables.extend([given("SLURM_ARRAY_JOB_ID", "{job}"), given("SLURM_ARRAY_TASK_ID", "{index}")]);
     }
-    if let Some(cpu_milli) = options.cpus {
+    if let Some(cpu_milli) = options.resources.cpus {
         // `--cpus` may have replaced the header's request.
-        let requested = shape.cpu_milli_per_process.filter(|_| options.cpus == shape.cpu_milli);
+        let requested = shape.cpu_milli_per_process.filter(|_| options.resources.cpus == shape.cpu_milli);
         let each = requested.unwrap_or(cpu_milli / shape.total().div_ceil(shape.width()));
         variables.push(given("SLURM_CPUS_PER_TASK", (each / 1000).max(1)));
     }
@@ -63,7 +63,7 @@ pub fn per_node(total: u64, nodes: u64) -> String {
 pub fn surroundings(options: &Options, shape: &Shape, directory: &str) -> Vec<Variable> {
     let mut variables = basic(options, shape);
     let text = |name: &str, value: &str| given(name, template::literal(value));
-    let cpus = options.cpus.unwrap_or(DEFAULT_CPU_MILLI).div_ceil(1000);
+    let cpus = options.resources.cpus.unwrap_or(DEFAULT_CPU_MILLI).div_ceil(1000);
     variables.extend([
         given("SLURM_JOBID", id(options)),
         given("SLURM_JOB_NAME", options.name.as_deref().unwrap_or_default()),
@@ -82,12 +82,12 @@ pub fn surroundings(options: &Options, shape: &Shape, directory: &str) -> Vec<Va
     variables.extend(shape.processes.map(|count| given("SLURM_NPROCS", count)));
     variables.extend(shape.mib_per_cpu.map(|mib| given("SLURM_MEM_PER_CPU", mib)));
     variables.extend(shape.mib_per_gpu.map(|mib| given("SLURM_MEM_PER_GPU", mib)));
-    variables.extend(options.mem.map(|mib| given("SLURM_MEM_PER_NODE", mib)));
-    if let Some(gpus) = options.gpus.map(u64::from) {
+    variables.extend(options.resources.mem.map(|mib| given("SLURM_MEM_PER_NODE", mib)));
+    if let Some(gpus) = options.resources.gpus.map(u64::from) {
         variables.extend([given("SLURM_GPUS", gpus * shape.width()), given("SLURM_GPUS_ON_NODE", gpus)]);
         variables.extend(shape.nodes.map(|_| given("SLURM_GPUS_PER_NODE", gpus)));
     }
-    if let Some(array) = &options.array {
+    if let Some(array) = &options.tasks.array {
         let ranges = &array.ranges;
         let last = |range: &IndexRange| range.first + range.count().saturating_sub(1) * range.stride();
         variables.extend([

@@ -17,7 +17,7 @@ fn keyword_takes(root: &Value, schema: &Map<String, Value>, (keyword, rule): (&s
     let known =
         |schema: &Map<String, Value>, key: &str| schema.get("properties").is_some_and(|all| all.get(key).is_some());
     match keyword {
-        "$schema" | "$defs" | "title" | "description" => true,
+        "$schema" | "$defs" | "title" | "description" | "x-flag" => true,
         "$ref" => takes(referred(root, rule), value),
         "type" if rule.is_array() => any.iter().any(|one| is_a(value, one.as_str().unwrap())),
         "type" => is_a(value, rule.as_str().unwrap()),
@@ -43,12 +43,6 @@ fn keyword_takes(root: &Value, schema: &Map<String, Value>, (keyword, rule): (&s
             let mut others = object.iter().filter(|(key, _)| !known(schema, key));
             others.all(|(_, one)| takes(rule, one))
         }),
-        // This keyword is supported only beside a reference that has `properties` itself.
-        "unevaluatedProperties" => {
-            let shared = schema.get("$ref").map(|path| referred(root, path).as_object().unwrap());
-            let known = |key: &str| known(schema, key) || shared.is_some_and(|shared| known(shared, key));
-            object.is_none_or(|object| object.keys().all(|key| known(key)))
-        }
         "dependentRequired" => object.is_none_or(|object| {
             let needs = |(key, needed): (&String, &Value)| {
                 !object.contains_key(key)

@@ -1,0 +1,55 @@
+//! The precedence of options: the command line overrides a job file, which overrides a script.
+
+use std::mem::take;
+
+use super::{ArrayOptions, Options};
+use crate::grammar::array::Array;
+
+/// A value that falls back to another if it is unset.
+pub trait Merge {
+    /// This value if it is set, and otherwise `below`.
+    fn merge(self, below: Self) -> Self;
+}
+
+impl<T> Merge for Option<T> {
+    fn merge(self, below: Self) -> Self {
+        self.or(below)
+    }
+}
+
+impl<T> Merge for Vec<T> {
+    fn merge(self, below: Self) -> Self {
+        if self.is_empty() { below } else { self }
+    }
+}
+
+impl Merge for bool {
+    fn merge(self, below: Self) -> Self {
+        self || below
+    }
+}
+
+impl Options {
+    /// Merges these options with others of lower precedence. Labels, variables and secrets are merged by name.
+    pub fn over(mut self, mut below: Self) -> Self {
+        // The limit on running tasks can be given in two ways.
+        match (&self.tasks.array, &mut below.tasks.array) {
+            (Some(Array { max_running: Some(_), .. }), _) => below.max_running = None,
+            (None, Some(array)) if self.max_running.is_some() => array.max_running = None,
+            _ => {}
+        }
+        if self.tasks.is_array() {
+            below.tasks = ArrayOptions::default();
+        } else {
+            self.tasks.zip = false;
+        }
+        if self.uv || self.requirements.is_some() {
+            (below.uv, below.requirements) = (false, None);
+        }
+        below.env.retain(|theirs| !self.env.iter().any(|mine| mine.name() == theirs.name()));
+        self.env.splice(..0, take(&mut below.env));
+        self.label.splice(..0, take(&mut below.label));
+        self.secret.splice(..0, take(&mut below.secret));
+        self.merge(below)
+    }
+}
