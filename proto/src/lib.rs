@@ -24,6 +24,7 @@ pub mod outputs;
 pub mod parent;
 pub mod ranges;
 pub mod reserved;
+pub mod results;
 pub mod secrets;
 pub mod sizes;
 pub mod skew;

@@ -1,10 +1,13 @@
 //! End-to-end tests that are too slow or heavy for CI. Run them with `cargo xtask soak [FILTER]`.
 #![allow(clippy::unwrap_used)]
 
+mod conda;
 mod images;
+mod jupyter;
 #[allow(dead_code)]
 #[path = "../grid/images/layouts.rs"]
 mod layouts;
+mod lightning;
 mod nodes;
 mod outages;
 mod schedules;
