@@ -51,7 +51,7 @@ impl Options {
         if !self.input.contains(&input) {
             self.input.push(input);
         }
-        Ok(Some(PythonEnvironment { requirements: path, python: String::new() }))
+        Ok(Some(PythonEnvironment { requirements: path, ..Default::default() }))
     }
 
     fn check_uv(&self) -> Result<(), Failure> {

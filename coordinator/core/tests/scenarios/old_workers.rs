@@ -52,7 +52,7 @@ fn a_job_with_an_environment_waits_until_the_worker_is_upgraded_in_place() {
     connect(&mut harness, 1, false);
     let session = harness.sessions()[0].1;
     let files = vec![LocalFile { path: "requirements.txt".to_owned(), ..LocalFile::default() }];
-    let python_environment = Some(PythonEnvironment { requirements: files[0].path.clone(), python: String::new() });
+    let python_environment = Some(PythonEnvironment { requirements: files[0].path.clone(), ..Default::default() });
     harness.submit(3, JobSpec { files, python_environment, ..sample::job() });
     harness.pass(1_000);
     assert!(harness.refused.is_empty() && commands(&mut harness, 1).is_empty(), "{:?}", harness.refused);

@@ -10,6 +10,10 @@ use proto::{
 use super::path::check_path;
 use crate::{jobs::archives, refusal::invalid};
 
+const ENVIRONMENT: &str = "python_environment";
+/// The most extras of an environment, and the most groups.
+const MAX_SELECTIONS: usize = 64;
+
 /// The constraint that keeps a job from older workers, which would ignore its archives and its environment. The same
 /// workers don't know the placeholder `{task.id}`.
 pub(super) fn worker_constraint(spec: &JobSpec) -> Option<Constraint> {
@@ -20,6 +24,12 @@ pub(super) fn worker_constraint(spec: &JobSpec) -> Option<Constraint> {
         || spec.python_environment.is_some()
         || templates.any(|text| template::placeholders(text).contains(&task_id::PLACEHOLDER));
     is_too_new.then(|| Constraint { label: LABEL.to_owned(), values: vec!["on".to_owned()], ..Constraint::default() })
+}
+
+/// Whether the job's environment has a field of rules 9, without which an older worker would build another one.
+pub(crate) fn needs_current_worker(spec: &JobSpec) -> bool {
+    let is_new = |one: &PythonEnvironment| selections(one).next().is_some() || !is_built_by_uv(one);
+    spec.python_environment.as_ref().is_some_and(is_new)
 }
 
 pub(super) fn check(spec: &JobSpec, grid_prefix: &str) -> Result<(), Refusal> {
@@ -58,17 +68,57 @@ fn check_archive(archive: &Archive) -> Result<(), Refusal> {
 }
 
 fn check_environment(spec: &JobSpec, environment: &PythonEnvironment) -> Result<(), Refusal> {
-    const FIELD: &str = "python_environment";
-    let PythonEnvironment { requirements, python } = environment;
-    if python.len() > limits::NAME_BYTES || python.chars().chain(requirements.chars()).any(char::is_control) {
-        return Err(invalid(FIELD, "a control character, or a version that is too long", "write e.g. `3.12`"));
+    let PythonEnvironment { requirements, python, conda, .. } = environment;
+    let path = if conda.is_empty() { requirements } else { conda };
+    if python.len() > limits::NAME_BYTES || python.chars().chain(path.chars()).any(char::is_control) {
+        return Err(invalid(ENVIRONMENT, "a control character, or a version that is too long", "write e.g. `3.12`"));
     }
-    if !requirements.is_empty() {
-        check_path(FIELD, requirements)?;
+    if needs_current_worker(spec) {
+        check_choices(environment)?;
     }
-    if spec.project().is_none() && !spec.files.iter().any(|file| file.path == *requirements) {
+    if !path.is_empty() {
+        check_path(ENVIRONMENT, path)?;
+    }
+    if spec.project().is_none() && !spec.files.iter().any(|file| file.path == *path) {
         let message = "the job has neither a project nor its requirements file";
-        return Err(invalid(FIELD, message, "send the project with `--ship DIR`"));
+        return Err(invalid(ENVIRONMENT, message, "send the project with `--ship DIR`"));
     }
     Ok(())
+}
+
+fn check_choices(environment: &PythonEnvironment) -> Result<(), Refusal> {
+    let PythonEnvironment { requirements, python, extras, groups, conda, pixi, .. } = environment;
+    let sources = [requirements, conda, pixi].into_iter().chain(selections(environment).take(1));
+    if sources.filter(|source| !source.is_empty()).count() > 1 {
+        let message =
+            "`requirements`, `conda`, `pixi` and the extras, groups or package of a uv project exclude each other";
+        return Err(invalid(ENVIRONMENT, message, "give only one of them"));
+    }
+    if !python.is_empty() && !is_built_by_uv(environment) {
+        return Err(invalid(ENVIRONMENT, "`python` is an option of uv", "name the version in the environment's file"));
+    }
+    if extras.len().max(groups.len()) > MAX_SELECTIONS {
+        let message = format!("more than {MAX_SELECTIONS} extras or groups");
+        return Err(invalid(ENVIRONMENT, message, "define one that includes the others"));
+    }
+    let is_name = |name: &String| {
+        name.len() <= limits::NAME_BYTES
+            && name.starts_with(|first: char| first.is_ascii_alphanumeric())
+            && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_.".contains(letter))
+    };
+    if !selections(environment).all(is_name) || !(pixi.is_empty() || is_name(pixi)) {
+        let hint = format!("use up to {} letters, digits, `-`, `_` and `.`", limits::NAME_BYTES);
+        return Err(invalid(ENVIRONMENT, "an extra, group, package or pixi environment has an invalid name", hint));
+    }
+    Ok(())
+}
+
+/// The names that select parts of a uv project.
+fn selections(environment: &PythonEnvironment) -> impl Iterator<Item = &String> {
+    let package = Some(&environment.package).filter(|package| !package.is_empty());
+    environment.extras.iter().chain(&environment.groups).chain(package)
+}
+
+fn is_built_by_uv(environment: &PythonEnvironment) -> bool {
+    environment.conda.is_empty() && environment.pixi.is_empty()
 }
