@@ -17,6 +17,7 @@ const FACTS: &[&str] = &[
     "machine",
     "multi_node",
     "python",
+    "results",
     "sandbox",
     "zone",
 ];

@@ -125,7 +125,7 @@ mod tests {
     #[test]
     fn only_jobs_with_later_features_avoid_the_first_build() {
         let input = |source: &str| JobSpec {
-            inputs: vec![Input { source: source.to_owned(), path: "in".to_owned() }],
+            inputs: vec![Input { source: source.to_owned(), path: "in".to_owned(), jobs_back: 0 }],
             ..JobSpec::default()
         };
         let output = |glob: &str, stream| JobSpec {

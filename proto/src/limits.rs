@@ -256,6 +256,16 @@ pub const DETAILS_BYTES: u32 = 256 << 10;
 pub const REASON_BYTES: usize = 1_024;
 /// Earlier attempts of one task whose facts are kept.
 pub const ATTEMPTS: u32 = 32;
+/// Revisions that retries may add to one job.
+pub const REVISIONS: usize = 100;
+/// Bytes of all specs of one job that retries have replaced.
+pub const REPLACED_SPECS_BYTES: usize = 512 << 10;
+/// Files of one failed attempt that are kept.
+pub const FAILED_FILES: usize = 1_000;
+/// Bytes of one failed attempt's files that are kept.
+pub const FAILED_BYTES: u64 = 1 << 30;
+/// Attempts whose current usage a worker reports.
+pub const USAGE_REPORTS: usize = 256;
 /// Groups of failures of one job; later kinds are counted together with the last.
 pub const FAILURE_GROUPS: usize = 64;
 /// Indexes that are kept for each group of failures.

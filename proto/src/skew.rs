@@ -3,7 +3,7 @@
 //! The version of a grid's rules rises only when all its coordinators know the next one, so it tells which fields are
 //! safe. Each field states its version in `spec.proto`.
 
-use crate::v1::JobSpec;
+use crate::v1::{JobSpec, RetryJobRequest};
 
 /// A field's path, its version, and whether a job uses it.
 type Row = (&'static str, u32, fn(&JobSpec) -> bool);
@@ -31,6 +31,12 @@ impl NewField {
     /// The newest field that a job uses; `None` if every release would run the job as it is written.
     pub fn of(spec: &JobSpec) -> Option<Self> {
         NEWEST_FIRST.iter().find_map(|&(name, rules, is_used)| is_used(spec).then_some(Self { name, rules }))
+    }
+
+    /// A field of a retry that older releases don't know.
+    pub fn of_retry(retry: &RetryJobRequest) -> Option<Self> {
+        let name = retry.change.as_ref().map(|_| "change").or(retry.time_limit.map(|_| "time_limit"))?;
+        Some(Self { name, rules: 9 })
     }
 
     /// The message of a refusal; `None` if a grid that follows these rules knows the field.

@@ -1,6 +1,6 @@
 //! The methods of the API, each as a call that looks after endpoints, retries and request ids.
 
-use proto::v1;
+use proto::{skew::NewField, v1};
 
 use crate::{Error, Grid, JobStream, Logs, Watch, request_id};
 
@@ -55,8 +55,10 @@ calls! { "Jobs and their tasks." jobs -> Jobs:
     read list(ListJobsRequest) -> ListJobsResponse, "A page of jobs.";
     read list_tasks(ListTasksRequest) -> ListTasksResponse, "A page of tasks.";
     read list_outputs(ListOutputsRequest) -> ListOutputsResponse, "A page of published objects.";
+    read list_results(ListResultsRequest) -> ListResultsResponse, "A page of a job's files, with URLs to download them.";
+    read delete_results(DeleteResultsRequest) -> DeleteResultsResponse, "Deletes some of a job's files from the grid's place; idempotent.";
+    read result_quota(GetResultQuotaRequest) -> ResultQuota, "The caller's quota in the grid's place for results.";
     write cancel(CancelJobRequest) -> CancelJobResponse, "Cancels a job or some of its tasks.";
-    write retry(RetryJobRequest) -> Job, "New attempts for ended tasks.";
     write requeue(RequeueJobRequest) -> Job, "Stops running tasks and queues them again, without using a retry.";
     write hold(HoldJobRequest) -> Job, "Keeps what is queued from being started.";
     write release(ReleaseJobRequest) -> Job, "Undoes a hold.";
@@ -144,6 +146,13 @@ calls! { "Certificates, tokens and roles." identities -> Identities:
 }
 
 impl Jobs<'_> {
+    /// New attempts for ended tasks. A change of the job is refused if some coordinator would drop it.
+    pub async fn retry(self, request: v1::RetryJobRequest) -> Result<v1::Job, Error> {
+        self.check_field(NewField::of_retry(&request)).await?;
+        let request = calls!(@prepare write request);
+        self.grid.unary(&request.request_id, &request).await
+    }
+
     /// Changes of jobs, from their present state on.
     pub fn watch(self, request: v1::WatchJobsRequest) -> Watch {
         Watch::new(self.grid.clone(), request)

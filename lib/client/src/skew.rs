@@ -14,7 +14,11 @@ impl Jobs<'_> {
     /// Refuses jobs with a field that some coordinator doesn't know. The grid is asked only for a field that is newer
     /// than the rules it was last seen to follow.
     pub(crate) async fn check_fields(self, specs: &[impl Borrow<JobSpec>]) -> Result<(), Error> {
-        let Some(field) = newest_field(specs) else { return Ok(()) };
+        self.check_field(newest_field(specs)).await
+    }
+
+    pub(crate) async fn check_field(self, field: Option<NewField>) -> Result<(), Error> {
+        let Some(field) = field else { return Ok(()) };
         if field.rules <= self.grid.rules.load(Ordering::Relaxed) {
             return Ok(());
         }

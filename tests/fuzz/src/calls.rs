@@ -120,6 +120,7 @@ pub(crate) fn client_seeds() -> Vec<Vec<u8>> {
             prefix: "s3://b/{index}/".to_owned(),
             optional: true,
             stream: true,
+            to_grid: false,
         }],
         reuse: true,
         ..spec.clone()
@@ -139,7 +140,7 @@ pub(crate) fn client_seeds() -> Vec<Vec<u8>> {
             step,
             ..Default::default()
         }),
-        Request::ListProgress(v1::ListProgressRequest { job_ids: vec![1], index: Some(0), staging: true }),
+        Request::ListProgress(v1::ListProgressRequest { job_ids: vec![1], index: Some(0), staging: true, usage: true }),
         Request::SetSchedule(v1::SetScheduleRequest {
             name: "a".to_owned(),
             cron: "0-30/5 1,2 L JAN-MAR +FRI#2".to_owned(),

@@ -193,7 +193,7 @@ const LICENSES: u64 = 2;
 
 fn spec(id: &str, jobs: &[u64], random: &mut Random) -> JobSpec {
     let tasks = random.between(1, 6);
-    let outputs = Output { glob: "*".to_owned(), prefix: "s3://dev/out/".to_owned(), optional: false, stream: false };
+    let outputs = Output { glob: "*".to_owned(), prefix: "s3://dev/out/".to_owned(), ..Output::default() };
     let after = jobs.last().filter(|_| random.chance(250)).map(|job| {
         use DependencyCondition as On;
         // `Element` needs arrays of equal size, which happens only by chance; a refusal is a useful test too.

@@ -202,6 +202,8 @@ calls! {
     // A front makes these two calls for its caller's `UploadArchive`.
     FindArchive(asked)    AnySubmitter Read Permission::SubmitSomewhere => archives::find(context, &asker, &asked);
     PinArchive(asked)     AnySubmitter Write Permission::SubmitSomewhere => archives::pin(context, marks, &asker, &asked);
+    FindResults(asked)    Owners Read Permission::read(asked.job_id) => { drop(asked); not_here() };
+    AllowDeleteResults(_asked) Guests LeaderRead Permission::Jobs(Action::Enter, vec![_asked.job_id]) => not_here();
     PlanJobs(asked)       Submitters Read Permission::submit(&asked.specs) => queries::plan_jobs(context, &asker, asked);
     GetJob(asked)         Viewers Read if asked.last { Permission::AnyRole } else { Permission::see(asked.job_id) } =>
         queries::get_job(context, history, &asker, &asked);

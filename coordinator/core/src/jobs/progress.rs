@@ -117,6 +117,7 @@ impl Progress {
                 message,
                 message_index,
                 staging,
+                usage: Vec::new(),
             })
         };
         Ok(Response::ListProgress(ListProgressResponse {

@@ -217,6 +217,7 @@ pub(crate) fn retry(
         tasks,
         failed_only: request.failed_only,
         resources: request.resources,
+        ..RetryTasks::default()
     }))
 }
 

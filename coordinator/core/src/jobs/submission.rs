@@ -504,8 +504,8 @@ mod tests {
     fn check(source: &str, prefix: &str, refused: Option<&str>) {
         let spec = JobSpec {
             command: vec!["true".into()],
-            inputs: vec![Input { source: source.into(), path: "in".into() }],
-            outputs: vec![Output { glob: "*".into(), prefix: prefix.into(), optional: true, stream: false }],
+            inputs: vec![Input { source: source.into(), path: "in".into(), jobs_back: 0 }],
+            outputs: vec![Output { glob: "*".into(), prefix: prefix.into(), ..Output::default() }],
             ..JobSpec::default()
         };
         let field =

@@ -13,7 +13,7 @@ pub(super) fn spell_out_directories(spec: &mut JobSpec) {
 
 /// `None` where the worker leaves nothing out, or fails the task because nothing matches.
 fn files_below(output: &Output) -> Option<Output> {
-    let Output { glob, prefix, optional, stream } = output;
+    let Output { glob, prefix, optional, .. } = output;
     if ["/", "**", "**/*"].iter().any(|end| glob.ends_with(end)) {
         return None;
     }
@@ -24,7 +24,7 @@ fn files_below(output: &Output) -> Option<Output> {
         (false, true) => format!("{prefix}{}/", glob.rsplit('/').next()?),
         (false, false) => return None,
     };
-    Some(Output { glob: format!("{glob}/**"), prefix, optional: true, stream: *stream })
+    Some(Output { glob: format!("{glob}/**"), prefix, optional: true, ..*output })
 }
 
 #[cfg(test)]
@@ -41,7 +41,8 @@ mod tests {
             ("report/", true, None),
             ("report/**/*", true, None),
         ] {
-            let found = files_below(&Output { glob: glob.into(), prefix: "s3://b/".into(), optional, stream: false });
+            let found =
+                files_below(&Output { glob: glob.into(), prefix: "s3://b/".into(), optional, ..Output::default() });
             assert_eq!(found.as_ref().map(|below| (&*below.glob, &*below.prefix)), expected, "{glob}");
         }
     }

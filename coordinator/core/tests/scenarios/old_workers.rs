@@ -72,7 +72,7 @@ fn an_old_worker_lists_only_the_outputs_that_its_tasks_read() {
     harness.submit(3, JobSpec { hold: true, ..sample::job() });
     harness.submit(4, JobSpec { hold: true, ..sample::job() });
     connect(&mut harness, 1, true);
-    let inputs = vec![Input { source: "job:1/result".to_owned(), path: "in".to_owned() }];
+    let inputs = vec![Input { source: "job:1/result".to_owned(), path: "in".to_owned(), jobs_back: 0 }];
     harness.submit(5, JobSpec { inputs, ..sample::job() });
     connect(&mut harness, 2, true);
     for (call, worker, job_id, is_allowed) in

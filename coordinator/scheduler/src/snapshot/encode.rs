@@ -342,6 +342,7 @@ fn extra_of(extra: &RareFields) -> state_jobs::Extra {
         lost_cpu_ms: extra.losses.cpu_ms,
         evicted_for: extra.evicted_for,
         waiting_since_ms: extra.waiting_since_ms,
+        revisions: Vec::new(),
     }
 }
 
@@ -404,6 +405,7 @@ fn record_of(ordinal: u32, record: &Record) -> state_tasks::Record {
             granted_ms: lease.granted_ms,
             start_ms: lease.start_ms,
             image_digest: lease.image.as_ref().map(|digest| digest.0.to_vec()).unwrap_or_default().into(),
+            revision: 0,
             ahead: lease.ahead,
             pinned: lease.pinned.as_deref().map(|shape| (*shape).into()),
         })),

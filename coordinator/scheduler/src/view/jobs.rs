@@ -222,6 +222,7 @@ fn view_of(id: u64, job: &Job) -> v1::Job {
         evictions: job.losses().evictions,
         lost_cpu_seconds: job.losses().cpu_ms as f64 / 1e3,
         parent: None,
+        revisions: Vec::new(),
     }
 }
 

@@ -242,6 +242,7 @@ impl State {
             image_digest: fact.image.map(|digest| digest.to_string()).unwrap_or_default(),
             stdout_bytes: fact.stdout_bytes,
             stderr_bytes: fact.stderr_bytes,
+            revision: 0,
         }
     }
 

@@ -94,7 +94,7 @@ fn a_submit_needs_what_it_looks_at() {
     let caller = bob(Some(Grant::default()));
     let rights = Rights::of(&state, &caller);
     let input = |source: &str| {
-        let input = proto::v1::Input { source: source.to_owned(), path: "x".to_owned() };
+        let input = proto::v1::Input { source: source.to_owned(), path: "x".to_owned(), jobs_back: 0 };
         JobSpec { inputs: vec![input], ..JobSpec::default() }
     };
     let after = |job_id| {

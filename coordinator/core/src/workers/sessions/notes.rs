@@ -62,7 +62,7 @@ impl Notes {
         }
         self.noted_ms = now_ms;
         let (full_disk, rival) = (self.full_disk.clone(), rival.to_owned());
-        Some(NoteWorker { session: session.id, full_disk, rival, machine, archives })
+        Some(NoteWorker { session: session.id, full_disk, rival, machine, archives, results: None })
     }
 
     /// Records which disk of the worker is full; empty means none.
