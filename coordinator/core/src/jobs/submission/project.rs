@@ -108,7 +108,7 @@ fn check_choices(environment: &PythonEnvironment) -> Result<(), Refusal> {
     };
     if !selections(environment).all(is_name) || !(pixi.is_empty() || is_name(pixi)) {
         let hint = format!("use up to {} letters, digits, `-`, `_` and `.`", limits::NAME_BYTES);
-        return Err(invalid(ENVIRONMENT, "an extra, group, package or pixi environment has an invalid name", hint));
+        return Err(invalid(ENVIRONMENT, "an extra, group, package or pixi environment has an invalid name", &hint));
     }
     Ok(())
 }
