@@ -102,6 +102,8 @@ impl Purpose {
                 | Asked::ExplainJob(v1::ExplainJobRequest { job_id, .. })
                 | Asked::ReadLogs(v1::ReadLogsRequest { job_id, .. }),
             ) => (vec![*job_id], Detail::Tasks),
+            Self::Query(_, Asked::FindResults(asked)) => (vec![asked.job_id], Detail::Record),
+            Self::Query(_, Asked::AllowDeleteResults(asked)) => (vec![asked.job_id], Detail::Record),
             Self::Query(_, Asked::WatchJobs(asked)) => (asked.job_ids.clone(), detail_of(asked.tasks)),
             Self::Write(_, Outcome::Jobs { first, count, .. }) => {
                 ((*first..*first + u64::from(*count)).collect(), Detail::Record)

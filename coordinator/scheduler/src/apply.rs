@@ -23,6 +23,7 @@ mod reports;
 mod reservations;
 mod restore;
 mod retry;
+mod revisions;
 mod schedules;
 mod sessions;
 mod set_job;
@@ -87,6 +88,7 @@ macro_rules! commands {
                     Command::SetPool(set) if set.auto_idle => Feature::AutoIdle.since(),
                     Command::SetPool(set) if pools::has_newer_fields(set) => Feature::PoolLabels.since(),
                     Command::CancelTasks(cancel) if cancel.max_grace_ms.is_some() => Feature::TighterStops.since(),
+                    Command::RetryTasks(retry) if revisions::has_newer_fields(retry) => Feature::Revisions.since(),
                     _ if queues::sets_patience(command) => Feature::Reservations.since(),
                     _ if queues::has_newer_fields(command) => Feature::Preemption.since(),
                     $(Command::$command(_) => $rules,)*

@@ -23,7 +23,10 @@ mod text;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use proto::v1::{Cause, DependencyCondition, IndexRange, JobState};
+use proto::{
+    internal::state_jobs::FormerRevision,
+    v1::{Cause, DependencyCondition, IndexRange, JobState},
+};
 
 pub use self::jobs::Tombstone;
 pub(crate) use self::{
@@ -194,6 +197,8 @@ pub(crate) struct RareFields {
     pub waiting_since_ms: Option<u64>,
     /// The current attempt of a multi-node job.
     pub gang: Option<Arc<Gang>>,
+    /// The revisions before the current one, oldest first.
+    pub revisions: Option<Arc<Vec<FormerRevision>>>,
 }
 
 /// One dependency.
@@ -317,6 +322,20 @@ impl Job {
 
     pub fn after(&self) -> &[Edge] {
         self.extra.as_deref().map_or(&[], |extra| &extra.after)
+    }
+
+    pub fn former_revisions(&self) -> &[FormerRevision] {
+        self.extra.as_deref().and_then(|extra| extra.revisions.as_deref()).map_or(&[], Vec::as_slice)
+    }
+
+    /// The number of the current revision.
+    pub fn revision(&self) -> u32 {
+        self.former_revisions().len() as u32
+    }
+
+    /// Bytes of the specs that retries have replaced.
+    pub fn replaced_spec_bytes(&self) -> usize {
+        self.former_revisions().iter().map(|former| former.spec.len()).sum()
     }
 
     pub fn failures(&self) -> Option<&Failures> {

@@ -205,7 +205,7 @@ impl State {
     }
 }
 
-/// The bytes that a job takes of its owner's share. The value is constant while the job is in the state.
+/// The bytes that a job takes of its owner's share. Only a new spec changes the value.
 pub(crate) fn bytes_of(job: &Job) -> u64 {
     let after = job.after().iter().map(|edge| EDGE_BYTES + 4 * edge.exit_codes.len()).sum::<usize>();
     let (ranges, blobs) = job
@@ -213,7 +213,7 @@ pub(crate) fn bytes_of(job: &Job) -> u64 {
         .as_deref()
         .map_or((0, 0), |extra| (extra.ranges.as_ref().map_or(0, |array| array.ranges().len()), extra.blobs.len()));
     let labels = job.terms.labels.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
-    (job.text.size() + labels + after + RANGE_BYTES * ranges + HASH_BYTES * blobs) as u64
+    (job.text.size() + job.replaced_spec_bytes() + labels + after + RANGE_BYTES * ranges + HASH_BYTES * blobs) as u64
 }
 
 /// Estimates [`bytes_of`] for a submission; inexact, since the name may have a placeholder.

@@ -274,16 +274,22 @@ impl<'s> Planner<'s> {
         let assign = |(job_id, ordinal): &(u64, u32)| {
             let job = self.state.jobs.get(*job_id)?;
             let attempt = AttemptKey { job_id: *job_id, ordinal: *ordinal, attempt: job.records.get(ordinal)?.attempt };
-            let queue = &*job.terms.queue;
-            let sessions = turns.entry(queue).or_insert_with(|| self.publishers(queue, heard).into_iter().cycle());
+            let needs = (&*job.terms.queue, self.state.needs_results_label(*job_id));
+            let sessions = turns.entry(needs).or_insert_with(|| self.publishers(needs, heard).into_iter().cycle());
             Some(Assignment { attempt: Some(attempt), session: sessions.next()? })
         };
         self.state.indexes.orphans.iter().filter_map(assign).take(limits::GRANTS_IN_AN_ENTRY).collect()
     }
 
     /// The sessions that may publish for a queue. A publisher decides whether the task has succeeded, and acts for its owner.
-    fn publishers(&self, queue: &str, heard: &BTreeSet<u64>) -> Vec<u64> {
-        let serves = |id: &u64| self.state.sessions.get(id).is_some_and(|session| session.about.serves(queue));
+    fn publishers(&self, (queue, needs_label): (&str, bool), heard: &BTreeSet<u64>) -> Vec<u64> {
+        // An older worker would fail a publication to the grid's place for results.
+        let serves = |id: &u64| {
+            self.state.sessions.get(id).is_some_and(|session| {
+                session.about.serves(queue)
+                    && (!needs_label || session.about.labels.contains_key(proto::results::LABEL))
+            })
+        };
         let ready: Vec<u64> = self.workers.iter().map(|worker| worker.session).filter(serves).collect();
         if ready.is_empty() { heard.iter().copied().filter(serves).collect() } else { ready }
     }

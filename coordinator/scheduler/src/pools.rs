@@ -214,7 +214,7 @@ impl Pool {
         let mut labels = (*group.labels).clone();
         if labels.is_empty() {
             // No worker of the group was seen yet. A job that needs one of these features must be able to start the first.
-            let features = [proto::image::LABEL, proto::archives::LABEL, proto::gang::LABEL];
+            let features = [proto::image::LABEL, proto::archives::LABEL, proto::results::LABEL, proto::gang::LABEL];
             labels.extend(features.map(|name| (name.to_owned(), "on".to_owned())));
         }
         labels.extend((*self.labels).clone());

@@ -20,6 +20,7 @@
 //!   labels, or on the names of workers. Declared pools. Directories as outputs, and a count of overwritten outputs.
 //!   Archives and Python environments. Multi-node jobs.
 //! - **9**: one kind of reservation, stops that can be tightened, schedules that outlast a passing refusal, and a memory limit.
+//!   Revisions of jobs, and the grid's place for results.
 
 use proto::{ErrorReason, internal::RaiseRules};
 
@@ -113,6 +114,10 @@ pub enum Feature {
     PatientSchedules,
     /// The state has a limit in bytes, which follows the memory of the smallest voter.
     MemoryLimit,
+    /// A retry may change a job's spec and time limit, and each attempt records the job's revision.
+    Revisions,
+    /// The label `results` of a session follows the release of its agent.
+    ResultsLabel,
 }
 
 impl Feature {
@@ -150,7 +155,12 @@ impl Feature {
             | Self::Preemption
             | Self::Gangs
             | Self::ArchivesLabel => 8,
-            Self::Reservations | Self::TighterStops | Self::PatientSchedules | Self::MemoryLimit => 9,
+            Self::Reservations
+            | Self::TighterStops
+            | Self::PatientSchedules
+            | Self::MemoryLimit
+            | Self::Revisions
+            | Self::ResultsLabel => 9,
         }
     }
 }

@@ -3,6 +3,7 @@
 mod grid;
 mod insights;
 mod jobs;
+mod revisions;
 mod tasks;
 
 pub use self::grid::Backlog;
@@ -82,6 +83,8 @@ pub struct SessionView {
     pub on_machine: bool,
     /// Whether the session has the label `archives`.
     pub has_archives: bool,
+    /// Whether the session has the label `results`.
+    pub has_results: bool,
     /// The worker's full disk, as it was noted last.
     pub full_disk: Option<Arc<str>>,
     /// Host name of another machine that asks for its name, as it was noted last.

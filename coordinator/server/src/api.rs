@@ -12,6 +12,7 @@ mod methods;
 pub(crate) mod open_calls;
 pub(crate) mod permits;
 pub(crate) mod relay;
+mod results;
 pub(crate) mod routes;
 pub mod serve;
 pub mod services;
@@ -38,6 +39,7 @@ use self::{
     relay::RelayError,
 };
 use crate::{
+    auth::credentials::Broker,
     cluster::member::{Member, Running},
     identity::Identity,
 };
@@ -58,6 +60,8 @@ const LARGE_ANSWER: usize = 16 << 10;
 pub struct Frontend {
     member: Arc<Member>,
     stored: Arc<Stored>,
+    broker: Option<Arc<Broker>>,
+    result_usage: Arc<results::UsageCache>,
 }
 
 /// The response header of a stream that gives the leader's address, if another coordinator leads.
@@ -70,7 +74,8 @@ impl Frontend {
     /// The services of `member`.
     pub fn new(member: Arc<Member>) -> Self {
         let stored = Arc::new(Stored::new(&member.config, &member.bucket));
-        Self { member, stored }
+        let broker = Broker::new(&member.config).map(Arc::new);
+        Self { member, stored, broker, result_usage: Arc::default() }
     }
 
     /// The member whose services these are.

@@ -47,8 +47,8 @@ pub fn age(moment: SystemTime) -> Duration {
 async fn sweep(running: &Running, bucket: &Bucket) -> Result<(), BucketError> {
     let mut token = None;
     loop {
-        let (names, next) = bucket.page_below(PREFIX, token).await?;
-        let keys = names.into_iter().map(|name| format!("{PREFIX}{name}")).collect();
+        let (objects, next) = bucket.page_below(PREFIX, token).await?;
+        let keys = objects.into_iter().map(|object| format!("{PREFIX}{}", object.name)).collect();
         let mut unused = unpinned(running, keys).await;
         if !unused.is_empty() {
             // A new or deposed leader may lack pins. Once its own entry is committed, it has all earlier ones.

@@ -1,5 +1,6 @@
 //! The grid's own objects on S3, below `grid_prefix`. Keys are relative to it.
 
+mod files;
 mod uploads;
 
 use std::{
@@ -19,7 +20,7 @@ use bytes::Bytes;
 use millgrid_aws::{Access, connect, is_absent};
 use tokio::{sync::OnceCell, time::timeout};
 
-pub use self::uploads::Upload;
+pub use self::{files::ListedObject, uploads::Upload};
 use crate::config::Config;
 
 /// The largest object or range that is read, whoever wrote it.
@@ -226,19 +227,6 @@ impl Bucket {
         }
         names.sort();
         Ok(names)
-    }
-
-    /// One page of the names of all objects below a folder, at any depth, and the token of the next page.
-    pub async fn page_below(
-        &self,
-        folder: &str,
-        token: Option<String>,
-    ) -> Result<(Vec<String>, Option<String>), BucketError> {
-        let folder = self.key(folder);
-        let request = self.client().await?.list_objects_v2().bucket(&self.name).prefix(&folder);
-        let page = request.set_continuation_token(token).send().await.map_err(|error| self.trouble(&error))?;
-        let names = page.contents().iter().filter_map(|object| object.key()?.strip_prefix(&folder));
-        Ok((names.map(str::to_owned).collect(), page.next_continuation_token))
     }
 
     /// Removes an object.

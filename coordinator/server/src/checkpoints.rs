@@ -8,7 +8,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::sleep;
 
 use crate::{
@@ -22,8 +21,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3_600);
 /// The pause after a failed sweep.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
-/// Requests to S3 at one time.
-const MAX_CONCURRENT_REQUESTS: usize = 8;
 
 /// Sweeps while this coordinator leads, whenever jobs have left the state.
 pub async fn collect(member: Arc<Member>) {
@@ -52,16 +49,14 @@ pub async fn collect(member: Arc<Member>) {
 async fn sweep(running: &Running, bucket: &Bucket) -> Result<(), BucketError> {
     let (folder, mut token) = (format!("checkpoints/{}/", running.cluster_id()), None);
     loop {
-        let (mut names, next) = bucket.page_below(&folder, token).await?;
+        let (mut objects, next) = bucket.page_below(&folder, token).await?;
         let Ok(state) = running.core.inbox().ask_state().await else { return Ok(()) };
         let job_of = |name: &str| name.split_once('/')?.0.parse().ok();
-        names.retain(|name| job_of(name).is_some_and(|job| state.gone(job).is_some() || state.was_removed(job)));
+        objects.retain(|object| {
+            job_of(&object.name).is_some_and(|job| state.gone(job).is_some() || state.was_removed(job))
+        });
         drop(state);
-        let delete = |name: String| {
-            let key = format!("{folder}{name}");
-            async move { bucket.delete(&key).await }
-        };
-        stream::iter(names).map(delete).buffer_unordered(MAX_CONCURRENT_REQUESTS).try_collect::<()>().await?;
+        bucket.delete_below(&folder, objects).await?;
         if next.is_none() {
             return Ok(());
         }

@@ -83,6 +83,10 @@ pub struct Config {
     pub grid_prefix: String,
     /// The GiB of archives that each owner may have.
     pub archive_quota_gib: u64,
+    /// The GiB of results that each owner may have.
+    pub result_quota_gib: u64,
+    /// The days for which results are kept at least.
+    pub result_days: u32,
     /// Interval between backups; absent: none are made.
     pub backup_interval: Option<Duration>,
     /// The S3 endpoint; absent: AWS.

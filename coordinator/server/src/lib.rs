@@ -30,6 +30,7 @@ mod fleet;
 mod history;
 mod insights;
 mod program;
+mod results;
 mod telemetry;
 mod threads;
 

@@ -28,6 +28,7 @@ use crate::{
     config::keys::Task,
     disk::private::keep_private,
     exit::{Ending, Exit},
+    results,
     telemetry::{cloudwatch, events},
 };
 
@@ -142,6 +143,7 @@ async fn serve(config: Config, peers: Handle) -> Result<Exit, Exit> {
     tokio::spawn(events::send(Arc::clone(&member)));
     tokio::spawn(cloudwatch::publish(Arc::clone(&member)));
     tokio::spawn(archives::expire(Arc::clone(&member)));
+    tokio::spawn(results::expire(Arc::clone(&member)));
     tokio::spawn(checkpoints::collect(Arc::clone(&member)));
     tokio::spawn(notify_systemd());
     tokio::spawn(backup::keep(Arc::clone(&member)));

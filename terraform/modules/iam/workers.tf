@@ -28,6 +28,19 @@ data "aws_iam_policy_document" "worker" {
     resources = ["${var.bucket_arn}/grid/archives/*"]
   }
 
+  # Outputs without a destination, which later tasks read too. Only coordinators delete them.
+  statement {
+    sid       = "Results"
+    actions   = ["s3:GetObject", "s3:GetObjectVersion", "s3:PutObject", "s3:AbortMultipartUpload"]
+    resources = ["${var.bucket_arn}/grid/results/*"]
+  }
+
+  statement {
+    sid       = "FailedFiles"
+    actions   = ["s3:PutObject", "s3:AbortMultipartUpload"]
+    resources = ["${var.bucket_arn}/grid/failed/*"]
+  }
+
   # Checkpoints, and copies of the logs of running tasks: workers replace and delete both.
   statement {
     sid       = "PassingObjects"
@@ -43,7 +56,7 @@ data "aws_iam_policy_document" "worker" {
     condition {
       test     = "StringLike"
       variable = "s3:prefix"
-      values   = ["grid/checkpoints/*", "grid/logs/running/*"]
+      values   = ["grid/checkpoints/*", "grid/logs/running/*", "grid/results/*"]
     }
   }
 

@@ -180,7 +180,14 @@ resource "aws_s3_bucket_lifecycle_configuration" "this" {
 
   # These are replaced or deleted often: a month of their versions would cost more than all else.
   dynamic "rule" {
-    for_each = { archives = "grid/archives/", checkpoints = "grid/checkpoints/", heartbeat = "grid/leads", running-logs = "grid/logs/running/" }
+    for_each = {
+      archives     = "grid/archives/"
+      checkpoints  = "grid/checkpoints/"
+      failed       = "grid/failed/"
+      heartbeat    = "grid/leads"
+      results      = "grid/results/"
+      running-logs = "grid/logs/running/"
+    }
 
     content {
       id     = rule.key

@@ -158,6 +158,16 @@ pub(crate) fn client_seeds() -> Vec<Vec<u8>> {
         }),
         Request::CancelJob(v1::CancelJobRequest { job_id: 1, ranges: selection.clone(), ..Default::default() }),
         Request::RequeueJob(v1::RequeueJobRequest { job_id: 1, ranges: selection.clone(), ..Default::default() }),
+        Request::RetryJob(v1::RetryJobRequest {
+            job_id: 1,
+            change: Some(v1::JobChange {
+                image: "debian".into(),
+                env: [("A".into(), "{index}".into())].into(),
+                ..Default::default()
+            }),
+            ..Default::default()
+        }),
+        Request::FindResults(proto::internal::FindResultsRequest { job_id: 1, ranges: selection.clone() }),
         Request::RetryJob(v1::RetryJobRequest { job_id: 1, ranges: selection, ..Default::default() }),
         Request::RemoveJob(v1::RemoveJobRequest { job_id: 1, ..Default::default() }),
         Request::ExplainJob(v1::ExplainJobRequest { job_id: 1, index: Some(3) }),

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use coordinator_core::CallId;
 use proto::internal::call_request::Request;
 use proto::v1::{
-    CancelJobRequest, Cause, CreateQueueRequest, Dependency, DependencyCondition, GetJobRequest, IndexRange, JobSpec,
-    ListTasksRequest, Output, QueueSettings, QuotaSettings, Resources, RetryJobRequest, RetryPolicy, RetryRule,
-    SetHistoryRequest, SetJobRequest, SetLicenseRequest, SetQueueRequest, SetQuotaRequest, SubmitJobRequest, TaskArray,
+    CancelJobRequest, Cause, CreateQueueRequest, Dependency, DependencyCondition, GetJobRequest, IndexRange, JobChange,
+    JobSpec, ListTasksRequest, Output, QueueSettings, QuotaSettings, Resources, RetryJobRequest, RetryPolicy,
+    RetryRule, SetHistoryRequest, SetJobRequest, SetLicenseRequest, SetQueueRequest, SetQuotaRequest, SubmitJobRequest,
+    TaskArray,
 };
 
 use crate::{
@@ -129,6 +130,11 @@ impl Client {
                 ..CancelJobRequest::default()
             }),
             _ => Request::RetryJob(RetryJobRequest {
+                change: self
+                    .operations
+                    .is_multiple_of(2)
+                    .then(|| JobChange { env: [("FIX".to_owned(), id.clone())].into(), ..JobChange::default() }),
+                time_limit: self.operations.is_multiple_of(3).then(|| prost_duration(100_000 + self.operations)),
                 request_id: id,
                 job_id: pick(random),
                 failed_only: true,

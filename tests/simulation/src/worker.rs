@@ -118,6 +118,7 @@ impl Worker {
             .zone
             .into_iter()
             .flat_map(|zone| [(proto::gang::LABEL, "on"), (proto::archives::LABEL, "on"), ("zone", zone)])
+            .chain([(proto::results::LABEL, "on")])
             .chain(self.pool.as_ref().map(|_| ("machine", &*self.name)));
         let settings = Settings {
             pool: self.pool.as_deref().unwrap_or("local").to_owned(),

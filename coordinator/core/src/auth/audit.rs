@@ -60,6 +60,9 @@ fn target(command: &Kind, outcome: Option<&Outcome>) -> String {
     match (outcome, command) {
         (Some(Outcome::Jobs { first, count: 1, .. }), _) => format!("job {first}"),
         (Some(Outcome::Jobs { first, count, .. }), _) => format!("jobs {first} to {}", first + u64::from(*count) - 1),
+        (Some(Outcome::Job(job)), Kind::RetryTasks(retry)) if retry.change.is_some() => {
+            format!("job {job} with a new spec")
+        }
         (Some(Outcome::Job(job) | Outcome::Cancelled { job, .. }), _) => format!("job {job}"),
         (Some(Outcome::Worker(name)), _) => format!("worker {name}"),
         (Some(Outcome::Queue(name)), _) => format!("queue {name}"),
@@ -117,6 +120,8 @@ pub(crate) fn note_refusal(
 ) {
     let call = match asked {
         Asked::CheckAdmin(check) if !check.call.is_empty() => &check.call,
+        Asked::FindResults(_) => "ListResults",
+        Asked::AllowDeleteResults(_) => "DeleteResults",
         _ => call,
     };
     if context.may_note(&caller.name) {
@@ -138,7 +143,8 @@ pub(crate) fn note_call(context: &mut Context, asked: AuditRequest) -> Response 
     Response::Allowed(AllowedResponse {})
 }
 
-fn note(context: &mut Context, caller: &Caller, id: &str, call: &str, target: &str, reason: &str) {
+/// Puts a call that makes no command of its own into the log. An empty `reason` means that it was accepted.
+pub(crate) fn note(context: &mut Context, caller: &Caller, id: &str, call: &str, target: &str, reason: &str) {
     // The caller chose these texts, and nothing has validated them.
     let cut = |text: &str| text.chars().take(proto::limits::NAME_BYTES).filter(|one| !one.is_control()).collect();
     let request =

@@ -29,6 +29,8 @@ pub(crate) enum Action {
     Change,
     /// A command is run beside one of its tasks, with its secrets.
     Enter,
+    /// Deleting the job's results.
+    Clean,
 }
 
 /// The rights that a call requires of its caller.
@@ -137,7 +139,7 @@ impl Permission {
 }
 
 /// The job in `job:41/PATH` or `job:41.7/PATH`. A placeholder is checked later, when the worker resolves it.
-fn output_of(source: &str) -> Option<u64> {
+pub(crate) fn output_of(source: &str) -> Option<u64> {
     source.strip_prefix("job:")?.split(['.', '/']).next()?.parse().ok()
 }
 
@@ -190,7 +192,7 @@ impl<'c> Rights<'c> {
             Action::Read | Action::Stop => is_own || self.has(UserRole::Operator, queue),
             Action::Change => self.has(if is_own { UserRole::Submitter } else { UserRole::Operator }, queue),
             // A task may not run commands in tasks: one worker could then enter the owner's tasks on all others.
-            Action::Enter => {
+            Action::Enter | Action::Clean => {
                 self.has(UserRole::Admin, "") || (is_own && !self.task && self.has(UserRole::Submitter, queue))
             }
         }
@@ -255,6 +257,8 @@ impl<'c> Rights<'c> {
             Action::Read => ("read", "operator"),
             Action::Stop | Action::Change if owner == self.name => ("change", "submitter"),
             Action::Stop | Action::Change => ("change", "operator"),
+            Action::Clean if owner == self.name => ("clean", "submitter"),
+            Action::Clean => return self.refused(&format!("clean job {job}, which is `{owner}`'s"), "admin", ""),
             Action::Enter if owner == self.name => ("enter", "submitter"),
             Action::Enter => return self.refused(&format!("enter job {job}, which is `{owner}`'s"), "admin", ""),
         };

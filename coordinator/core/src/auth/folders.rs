@@ -66,8 +66,14 @@ impl Patterns {
         })
     }
 
+    /// The writable folder in which an owner's results are kept: the first that is theirs alone, or else the first.
+    pub(crate) fn home_of(&self, owner: &str, queue: &str) -> Option<String> {
+        let position = self.write.iter().position(|pattern| pattern.contains(OWNER)).unwrap_or_default();
+        self.of(owner, queue).write.into_iter().nth(position)
+    }
+
     /// The folders of an owner's jobs in a queue; without its name, those that they have in every queue.
-    fn of(&self, owner: &str, queue: &str) -> Folders {
+    pub(crate) fn of(&self, owner: &str, queue: &str) -> Folders {
         if !self.limit() {
             return Folders::default();
         }
@@ -124,7 +130,8 @@ pub(crate) fn check_job(patterns: &Patterns, owner: &str, spec: &JobSpec) -> Res
     }
     let folders = patterns.of(owner, authorization::queue_of(spec));
     let inputs = spec.inputs.iter().map(|input| ("inputs", Use::Read, &input.source));
-    let outputs = spec.outputs.iter().map(|output| ("outputs", Use::Write, &output.prefix));
+    let outputs =
+        spec.outputs.iter().filter(|output| !output.to_grid).map(|output| ("outputs", Use::Write, &output.prefix));
     let layout = spec.image.as_ref().and_then(|image| match Reference::parse(&image.reference).ok()?.location {
         Location::S3(folder) => Some(format!("{folder}/")),
         Location::Registry { .. } | Location::Disk(_) => None,

@@ -19,7 +19,7 @@ use crate::{
     history::{self, History, Purpose},
     jobs::{
         archives, inputs::Inputs, insights, logs::Logs, operations, progress::Progress, queries,
-        rate_limit::SubmitRateLimiter, requests, streams::Streams,
+        rate_limit::SubmitRateLimiter, requests, results, revisions, streams::Streams,
     },
     limits,
     messages::CallId,
@@ -202,8 +202,10 @@ calls! {
     // A front makes these two calls for its caller's `UploadArchive`.
     FindArchive(asked)    AnySubmitter Read Permission::SubmitSomewhere => archives::find(context, &asker, &asked);
     PinArchive(asked)     AnySubmitter Write Permission::SubmitSomewhere => archives::pin(context, marks, &asker, &asked);
-    FindResults(asked)    Owners Read Permission::read(asked.job_id) => { drop(asked); not_here() };
-    AllowDeleteResults(_asked) Guests LeaderRead Permission::Jobs(Action::Enter, vec![_asked.job_id]) => not_here();
+    // A front makes these two for `ListResults` and `DeleteResults`.
+    FindResults(asked)    Owners Read Permission::read(asked.job_id) => results::find(context, history, &asker, &asked);
+    AllowDeleteResults(asked) Guests LeaderRead Permission::Jobs(Action::Clean, vec![asked.job_id]) =>
+        results::allow_delete(context, history, specs, &asker, asked.job_id);
     PlanJobs(asked)       Submitters Read Permission::submit(&asked.specs) => queries::plan_jobs(context, &asker, asked);
     GetJob(asked)         Viewers Read if asked.last { Permission::AnyRole } else { Permission::see(asked.job_id) } =>
         queries::get_job(context, history, &asker, &asked);
@@ -465,6 +467,7 @@ impl Parts<'_> {
             Request::SubmitJobs(asked) => &asked.specs,
             Request::PlanJobs(asked) => &asked.specs,
             Request::SetSchedule(asked) => &asked.specs,
+            Request::RetryJob(asked) => return revisions::check_rights(self.context, asker, asked),
             _ => &[],
         };
         // A request with more jobs is refused for their number.

@@ -110,14 +110,18 @@ impl Progress {
                 true => staging::sentences(state, sessions.staging_of(*job_id), request.index),
                 false => Vec::new(),
             };
-            (total > 0 || !message.is_empty() || !staging.is_empty()).then_some(v1::Progress {
+            let usage = match request.usage && request.job_ids.len() == 1 {
+                true => usage_of(state, sessions, *job_id, request.index),
+                false => Vec::new(),
+            };
+            (total > 0 || !message.is_empty() || !usage.is_empty() || !staging.is_empty()).then_some(v1::Progress {
                 job_id: *job_id,
                 done,
                 total,
                 message,
                 message_index,
                 staging,
-                usage: Vec::new(),
+                usage,
             })
         };
         Ok(Response::ListProgress(ListProgressResponse {
@@ -149,4 +153,16 @@ impl Progress {
             }
         }
     }
+}
+
+/// The current usage of a job's tasks, or of the one with this index. Only the worker that holds a task is believed.
+fn usage_of(state: &State, sessions: &Sessions, job: u64, only: Option<u64>) -> Vec<v1::TaskUsage> {
+    let of_task = |(session, report): (u64, &v1::AttemptUsage)| {
+        let key = report.attempt.filter(|key| key.job_id == job && state.holds(session, key))?;
+        let index = state.index_of(job, key.ordinal).filter(|index| only.is_none_or(|only| only == *index))?;
+        Some(v1::TaskUsage { index, cpu_milli: report.cpu_milli, memory_mib: report.memory_mib })
+    };
+    let mut usage: Vec<_> = sessions.usage().filter_map(of_task).take(limits::MAX_PAGE_SIZE).collect();
+    usage.sort_by_key(|task| task.index);
+    usage
 }

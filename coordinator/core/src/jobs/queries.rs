@@ -17,7 +17,7 @@ use crate::{
     history::History,
     jobs::{
         requests::{self, select},
-        rows, staging, submission,
+        revisions, rows, staging, steps, submission,
     },
     limits,
     pools::{self, Needs},
@@ -107,7 +107,10 @@ pub(crate) fn get_job(
         // A client may submit this spec again.
         proto::legacy::to_current_syntax(spec);
     }
-    if let Some(spec) = job.spec.as_mut().filter(|_| !rights.may(Action::Read, (&job.owner, &job.queue))) {
+    job.spec.iter_mut().for_each(|spec| steps::resolve(spec, id));
+    let may_read = rights.may(Action::Read, (&job.owner, &job.queue));
+    job.revisions = revisions::list(state, id, may_read);
+    if let Some(spec) = job.spec.as_mut().filter(|_| !may_read) {
         // Environment, script and secrets are private. So are hashes: anyone who knows one can have the file staged.
         let files = spec.files.iter_mut().filter_map(|file| file.blob.as_mut());
         let rows = spec.array.iter_mut().filter_map(|array| array.rows.as_mut()?.blob.as_mut());
@@ -160,6 +163,7 @@ pub(crate) fn plan_jobs(
             format!("{} jobs in one request, {most} at most with this number of workers", request.specs.len());
         return Err(invalid("specs", message, "ask for some of them"));
     }
+    steps::check(&request.specs)?;
     let mut effort = Effort::of_a_request();
     let admit = |spec| submission::admit_any_size(spec, context, Some(asker), &mut effort);
     let mut jobs = request.specs.into_iter().map(admit).collect::<Result<Vec<_>, _>>()?;

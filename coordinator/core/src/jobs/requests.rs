@@ -17,7 +17,7 @@ use crate::{
     auth::authorization::{Action, Permission, Rights},
     calls::CallOrigin,
     core::context::Context,
-    jobs::{archives, rate_limit::SubmitRateLimiter, submission},
+    jobs::{archives, rate_limit::SubmitRateLimiter, revisions, steps, submission},
     limits,
     raft::{consistency::ConsistencyChecker, proposals::Waiter},
     refusal::{self, invalid},
@@ -93,6 +93,7 @@ fn submission(
         return Err(invalid("specs", message, "split them into several submits"));
     }
     let stamp = stamp(asker, &mut request, |request| &mut request.request_id);
+    steps::check(&request.specs)?;
     let mut jobs = Vec::with_capacity(request.specs.len());
     for spec in request.specs {
         jobs.push(submission::admit(spec, context, Some(asker), &mut effort)?);
@@ -211,13 +212,21 @@ pub(crate) fn retry(
     }
     let stamp = stamp(asker, &mut request, |request| &mut request.request_id);
     let tasks = selected(context.state(), request.job_id, &request.ranges)?;
+    let change = match request.change {
+        // The rules refuse the retry of a job in the history.
+        Some(change) if context.state().gone(request.job_id).is_none() => {
+            revisions::admit(context, asker, request.job_id, change)?
+        }
+        _ => None,
+    };
     Ok(Command::RetryTasks(RetryTasks {
         request: stamp,
         job_id: request.job_id,
         tasks,
         failed_only: request.failed_only,
         resources: request.resources,
-        ..RetryTasks::default()
+        time_limit_ms: submission::duration_ms(request.time_limit.as_ref(), "time_limit")?,
+        change,
     }))
 }
 

@@ -18,7 +18,7 @@ const NOT_RECORDED: &str =
 pub(crate) fn check(spec: &JobSpec) -> Result<(), Refusal> {
     if spec.outputs.is_empty() {
         let message = "only outputs are reused, and the job has none";
-        return Err(invalid("reuse", message, "name its results with `--out GLOB=s3://bucket/prefix/`"));
+        return Err(invalid("reuse", message, "name its results with `--out GLOB`"));
     }
     if spec.takes_input || spec.answers {
         let message = "a task that is reused neither reads standard input nor answers on standard output";

@@ -22,7 +22,7 @@ use crate::{
     },
     calls::CallOrigin,
     core::context::Context,
-    jobs::{rate_limit::SubmitRateLimiter, submission},
+    jobs::{rate_limit::SubmitRateLimiter, steps, submission},
     limits,
     messages::CallId,
     raft::{consistency::ConsistencyChecker, proposals::Waiter},
@@ -143,7 +143,8 @@ impl Streams {
 
 /// Validates one job of a stream. An invalid job keeps its number and is refused without affecting the others.
 fn item(context: &Context, spec: JobSpec, asker: &CallOrigin, effort: &mut Effort) -> stream_jobs::Item {
-    match check_rights(context, asker, &spec).and_then(|()| submission::admit(spec, context, Some(asker), effort)) {
+    let checked = check_rights(context, asker, &spec).and_then(|()| steps::check(std::slice::from_ref(&spec)));
+    match checked.and_then(|()| submission::admit(spec, context, Some(asker), effort)) {
         Ok(job) => stream_jobs::Item { item: Some(stream_jobs::item::Item::Job(job)) },
         Err(why) => refused(why),
     }

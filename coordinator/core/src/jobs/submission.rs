@@ -16,7 +16,7 @@ use proto::{
     ranges::Effort,
     secrets,
     skew::NewField,
-    v1::{Checkpoint, IndexRange, Input, JobSpec, LocalFile, Output, Resources, Rows, TaskArray},
+    v1::{Checkpoint, Constraint, IndexRange, Input, JobSpec, LocalFile, Output, Resources, Rows, TaskArray},
 };
 
 use self::path::check_path;
@@ -24,7 +24,7 @@ use crate::{
     auth::authorization,
     calls::CallOrigin,
     core::context::Context,
-    jobs::{archives, delay, reuse},
+    jobs::{archives, delay, results, reuse},
     refusal::{self, invalid},
 };
 
@@ -71,18 +71,33 @@ pub(crate) fn admit_any_size(
     spec.current_staging = context.state().has(scheduler::Feature::CompleteOutputs)
         && (!spec.outputs.is_empty() || spec.checkpoint.is_some() || spec.image.is_some());
     let needs_marker = !context.state().has(scheduler::Feature::LiteralBraces) && legacy::is_ambiguous(&spec);
-    let pins = archives::pins(asker.map_or("", |asker| &asker.caller.name), &spec);
+    let owner = asker.map_or("", |asker| &asker.caller.name);
+    let pins = archives::pins(owner, &spec);
+    results::fill_prefixes(context.settings(), owner, &mut spec)?;
+    let needs_current_worker =
+        results::needs_current_worker(context.state(), &spec) || project::needs_current_worker(&spec);
     let not_before_ms = delay::not_before_ms(spec.not_before.take(), context.wall_ms())?;
     let mut job = read(spec, &context.settings().grid_prefix, asker, effort)?;
     job.not_before_ms = not_before_ms;
     archives::hide_pins(context.state(), &mut job.blobs);
     job.blobs.extend(pins);
+    if needs_current_worker {
+        require_label(&mut job, proto::results::LABEL);
+    }
     if needs_marker {
         let mut marked = job.spec.to_vec();
         legacy::mark_current(&mut marked);
         job.spec = marked.into();
     }
     Ok(job)
+}
+
+/// Keeps a job from workers that lack the feature with this label.
+pub(crate) fn require_label(job: &mut JobSubmission, label: &str) {
+    let is_on = Constraint { label: label.to_owned(), values: vec!["on".to_owned()], ..Constraint::default() };
+    if !job.constraints.contains(&is_on) {
+        job.constraints.push(is_on);
+    }
 }
 
 pub(crate) fn check_feasible(
@@ -143,7 +158,9 @@ pub(crate) fn read(
     }
     for output in &spec.outputs {
         check_output(output)?;
-        check_place("outputs", &output.prefix, grid_prefix)?;
+        if !output.to_grid {
+            check_place("outputs", &output.prefix, grid_prefix)?;
+        }
     }
     spec.checkpoint.iter().try_for_each(check_checkpoint)?;
     for file in &spec.files {

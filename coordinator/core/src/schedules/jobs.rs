@@ -17,7 +17,7 @@ use crate::{
     },
     calls::CallOrigin,
     core::context::Context,
-    jobs::{delay::timestamp, requests, submission},
+    jobs::{delay::timestamp, requests, steps, submission},
     limits,
     messages::CallId,
     refusal::{self, Code, invalid},
@@ -56,6 +56,7 @@ pub(super) fn for_slot(
 ) -> Result<Vec<JobSubmission>, Refusal> {
     let state = context.state();
     specs.iter_mut().for_each(|spec| fill(spec, name, slot));
+    steps::check(&specs)?;
     access::check_believed(state, &caller)?;
     Rights::of(state, &caller).check(&Permission::submit(&specs), |job| state.whose(job))?;
     let (asker, mut effort) = (CallOrigin { call: CallId(0), caller, parent: None }, Effort::of_a_request());

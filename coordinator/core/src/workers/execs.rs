@@ -27,6 +27,8 @@ use crate::{
 /// Steps that may wait for all workers, and for one. The second bound keeps a worker's stream free for its renewals.
 const STEPS: usize = 2_048;
 const STEPS_OF_WORKER: usize = 128;
+/// Reads are counted apart, because every idle command and forwarded connection has one waiting.
+const READS_OF_WORKER: usize = 512;
 /// The timeout of a step: longer than a worker holds it, and shorter than a client waits for an answer.
 const STEP_TIMEOUT_MS: u64 = 8_000;
 /// Interval between checks for steps that will get no answer.
@@ -47,6 +49,7 @@ struct PendingStep {
     caller: String,
     session: u64,
     stream: CallId,
+    is_read: bool,
     until_ms: u64,
     /// The order for the worker; `None` once it is sent.
     order: Option<ExecOrder>,
@@ -65,19 +68,27 @@ impl Execs {
         let is_start = matches!(request.step, Some(Step::Start(_)));
         let (target, LogLocation { key, session, .. }) = locate(context.state(), &request, is_start)?;
         let stream = sessions.stream_of(session).ok_or_else(no_answer)?;
-        if !self.has_room(&caller.name, None, STEPS) || !self.has_room(&caller.name, Some(session), STEPS_OF_WORKER) {
+        let port = if let Some(Step::Start(start)) = &request.step { start.forward_port } else { 0 };
+        if port > 0 && !sessions.build(session).is_some_and(|build| build.has_results) {
+            let message = format!("the worker of {target} is too old to forward ports");
+            return Err(refusal(Code::FailedPrecondition, ErrorReason::ExecRefused, message, "upgrade the worker"));
+        }
+        let is_read = matches!(request.step, Some(Step::Read(_)));
+        let has_room = |session, most| self.has_room(&caller.name, session, is_read, most);
+        if !has_room(None, STEPS) || !has_room(Some(session), if is_read { READS_OF_WORKER } else { STEPS_OF_WORKER }) {
             return Err(refusal::overloaded("calls of `task exec`"));
         }
         if is_start {
             context.check_disk()?;
             let (owner, from, id) = (caller.name.clone(), caller.address.clone(), request.exec_id.clone());
             let request = Some(Request { owner, from, id, ..Request::default() });
+            let target = if port > 0 { format!("{target} port {port}") } else { target };
             let note = NoteRefusal { request, call: "ExecTask".to_owned(), target, reason: String::new() };
             context.propose(Command::NoteRefusal(note), Waiter::Exec(*call))?;
         }
         let (caller, until_ms) = (caller.name.clone(), context.now_ms() + STEP_TIMEOUT_MS);
         let order = ExecOrder { call: call.0, attempt: Some(key), caller: caller.clone(), request: Some(request) };
-        self.waiting.insert(*call, PendingStep { caller, session, stream, until_ms, order: Some(order) });
+        self.waiting.insert(*call, PendingStep { caller, session, stream, is_read, until_ms, order: Some(order) });
         if !is_start {
             self.send(context, *call);
         }
@@ -130,8 +141,11 @@ impl Execs {
         });
     }
 
-    fn has_room(&self, caller: &str, session: Option<u64>, most: usize) -> bool {
-        let all = self.waiting.values().filter(|waiting| session.is_none_or(|session| waiting.session == session));
+    fn has_room(&self, caller: &str, session: Option<u64>, is_read: bool, most: usize) -> bool {
+        let all = self
+            .waiting
+            .values()
+            .filter(|waiting| waiting.is_read == is_read && session.is_none_or(|session| waiting.session == session));
         let own = all.clone().filter(|waiting| waiting.caller == caller).count();
         own < share(most, all.count() - own)
     }
@@ -144,7 +158,15 @@ fn check(request: &ExecTaskRequest) -> Result<(), Refusal> {
     }
     let too_long = |field, hint| Err(invalid(field, format!("more than {EXEC_PIECE_BYTES} bytes"), hint));
     match &request.step {
-        Some(Step::Start(start)) if start.command.first().is_none_or(|program| program.is_empty()) => {
+        Some(Step::Start(start)) if start.forward_port > u16::MAX.into() => {
+            Err(invalid("forward_port", format!("invalid port {}", start.forward_port), "give one from 1 to 65535"))
+        }
+        Some(Step::Start(start)) if start.forward_port > 0 && !start.command.is_empty() => {
+            Err(invalid("forward_port", "a forwarded connection has no command", "give a port or a command"))
+        }
+        Some(Step::Start(start))
+            if start.forward_port == 0 && start.command.first().is_none_or(|program| program.is_empty()) =>
+        {
             Err(invalid("command", "the command is empty", "name a program, e.g. `bash`"))
         }
         Some(Step::Start(start)) if start.encoded_len() > EXEC_PIECE_BYTES => {

@@ -11,12 +11,18 @@ use proto::{
 };
 use scheduler::{Event, Feature, Instruction, State};
 
-use crate::{core::context::Context, jobs::rows::RowReader, limits, messages::CallId};
+use crate::{
+    core::context::Context,
+    jobs::{rows::RowReader, steps},
+    limits,
+    messages::CallId,
+};
 
 /// Decoded specs of jobs that are being granted, within [`limits::MAX_CACHED_SPEC_BYTES`].
 #[derive(Debug, Default)]
 pub(crate) struct Specs {
-    jobs: BTreeMap<u64, Spec>,
+    /// The specs, by job and revision.
+    jobs: BTreeMap<(u64, u32), Spec>,
     bytes: usize,
 }
 
@@ -31,8 +37,12 @@ struct Spec {
 
 impl Specs {
     fn of(&mut self, state: &State, job: u64) -> Option<&mut Spec> {
-        if !self.jobs.contains_key(&job) {
-            let spec = Spec::read(state, job)?;
+        self.of_revision(state, job, state.current_revision(job))
+    }
+
+    fn of_revision(&mut self, state: &State, job: u64, revision: u32) -> Option<&mut Spec> {
+        if !self.jobs.contains_key(&(job, revision)) {
+            let spec = Spec::read(state, job, revision)?;
             self.bytes += spec.bytes();
             // The oldest job is evicted first: it is the most likely to have had all its grants.
             while self.bytes > limits::MAX_CACHED_SPEC_BYTES
@@ -40,9 +50,9 @@ impl Specs {
             {
                 self.bytes -= oldest.bytes();
             }
-            self.jobs.insert(job, spec);
+            self.jobs.insert((job, revision), spec);
         }
-        self.jobs.get_mut(&job)
+        self.jobs.get_mut(&(job, revision))
     }
 
     /// Whether tasks of one job have outputs of another as inputs.
@@ -58,17 +68,26 @@ impl Specs {
 }
 
 impl Spec {
-    fn read(state: &State, job: u64) -> Option<Self> {
-        let encoded = state.spec(job)?;
+    fn read(state: &State, job: u64, revision: u32) -> Option<Self> {
+        let encoded = state.spec_of_revision(job, revision)?;
         let length = encoded.len();
-        let legacy_syntax = state.has_legacy_syntax(job, &encoded);
+        let legacy_syntax = state.has_legacy_syntax(job, encoded);
         let mut spec = JobSpec::decode(encoded).ok()?;
+        steps::resolve(&mut spec, job);
         // The next leader may be of an older release, which ends the stream of a worker that asks for input.
         spec.takes_input &= state.has(Feature::MachineSessions);
         // The worker gets its own row with each grant; the whole table it has no use for.
         let rows = spec.array.take().and_then(|array| array.rows);
         let owner = state.submission(job)?.terms.owner;
-        let job = GrantedJob { job_id: job, spec: Some(spec), resources: None, owner, time_limit_ms: 0, legacy_syntax };
+        let job = GrantedJob {
+            job_id: job,
+            spec: Some(spec),
+            resources: None,
+            owner,
+            time_limit_ms: 0,
+            legacy_syntax,
+            revision,
+        };
         Some(Self { job, rows, reader: RowReader::default(), length })
     }
 
@@ -96,7 +115,8 @@ impl Spec {
 /// The newest jobs whose specs were sent on a worker's connection.
 #[derive(Debug, Default)]
 pub(crate) struct SentSpecs {
-    sent: BTreeMap<u64, (Resources, u64)>,
+    /// The revision, resources and time limit that each job was last sent with.
+    sent: BTreeMap<u64, (u32, Resources, u64)>,
     /// The jobs in the order sent, with the lengths of their specs.
     order: VecDeque<(u64, usize)>,
     bytes: usize,
@@ -109,8 +129,8 @@ impl SentSpecs {
         Self { release, ..Self::default() }
     }
 
-    /// Whether the spec must be sent, again when the resources or the time limit were changed.
-    fn must_send(&mut self, job: u64, length: usize, needs: (Resources, u64)) -> bool {
+    /// Whether the spec must be sent, again when the revision, the resources or the time limit differ.
+    fn must_send(&mut self, job: u64, length: usize, needs: (u32, Resources, u64)) -> bool {
         match self.sent.insert(job, needs) {
             Some(before) => before != needs,
             None => {
@@ -176,9 +196,13 @@ impl InstructionBatch {
         let place = |key: &AttemptKey| (key.job_id, key.ordinal, key.attempt);
         let [held, publishing] =
             [&back.held, &back.publishing].map(|keys| keys.iter().map(place).collect::<BTreeSet<_>>());
+        let mut with_former_limit = BTreeSet::new();
         for instruction in state.instructions_of(back.session) {
             if let Instruction::Grant { key, .. } = &instruction {
                 sheet.starts.push(*key);
+                if state.revision_of(key).map(|(_, limit_ms)| limit_ms) != state.time_limit_ms(key.job_id) {
+                    with_former_limit.insert(key.job_id);
+                }
             }
             match instruction {
                 Instruction::Grant { key, ahead, resources, .. } if !held.contains(&place(&key)) => {
@@ -196,6 +220,8 @@ impl InstructionBatch {
                 Instruction::Publish { .. } => {}
             }
         }
+        // A worker applies a limit to all attempts of the job, but that of a retry is only for later ones.
+        sheet.time_limits.retain(|job, _| !with_former_limit.contains(job));
         sheet
     }
 }
@@ -210,19 +236,22 @@ impl Specs {
         sheet: &InstructionBatch,
     ) {
         let mut instructions = Instructions { index, ..Instructions::default() };
-        let (mut full, mut bytes) = (Vec::new(), 0);
+        let (mut full, mut bytes, mut revisions) = (Vec::new(), 0, BTreeMap::new());
         for (key, ahead, resources) in &sheet.grants {
-            let Some(spec) = self.of(context.state(), key.job_id) else { continue };
-            let Some(needs) = context.state().needs(key.job_id) else { continue };
-            if bytes >= limits::MAX_INSTRUCTION_BYTES {
+            let Some((revision, time_limit_ms)) = context.state().revision_of(key) else { continue };
+            let Some(spec) = self.of_revision(context.state(), key.job_id, revision) else { continue };
+            let Some((job_resources, _)) = context.state().needs(key.job_id) else { continue };
+            let must_send = sent.must_send(key.job_id, spec.length, (revision, job_resources, time_limit_ms));
+            // A worker reads the specs of a message before its grants, so a message has one revision of each job.
+            let is_mixed = revisions.insert(key.job_id, revision).is_some_and(|before| before != revision);
+            if bytes >= limits::MAX_INSTRUCTION_BYTES || is_mixed {
                 full.push(std::mem::replace(&mut instructions, Instructions { index, ..Instructions::default() }));
                 bytes = 0;
             }
-            if sent.must_send(key.job_id, spec.length, needs) {
+            if must_send {
                 bytes += spec.length;
-                let (resources, time_limit_ms) = needs;
                 instructions.jobs.push(GrantedJob {
-                    resources: Some(resources),
+                    resources: Some(job_resources),
                     time_limit_ms,
                     ..spec.for_worker(sent.release)
                 });
@@ -238,7 +267,7 @@ impl Specs {
         instructions.time_limits.extend(sheet.time_limits.iter().map(limit));
         for (job, limit) in &sheet.time_limits {
             // The worker changes its cached spec too, so a later return to the former limit must be sent again.
-            sent.sent.entry(*job).and_modify(|(_, known)| *known = *limit);
+            sent.sent.entry(*job).and_modify(|(.., known)| *known = *limit);
         }
         for start in sheet.starts.iter().filter_map(|key| context.state().start_of_node(key)) {
             if bytes >= limits::MAX_INSTRUCTION_BYTES {

@@ -81,6 +81,8 @@ struct Liveness {
     notes: Notes,
     /// Stagings that take long, as the worker told them last.
     staging: Vec<v1::Staging>,
+    /// The usage of running attempts, from the worker's last renewal.
+    usage: Vec<v1::AttemptUsage>,
     attached: Option<Attached>,
 }
 
@@ -105,6 +107,8 @@ pub(crate) struct Build {
     pub commit: String,
     /// Whether the program supports archives and Python environments.
     has_archives: bool,
+    /// Whether the program supports the grid's place for results, revisions and forwarded ports.
+    pub has_results: bool,
 }
 
 impl Build {
@@ -113,7 +117,9 @@ impl Build {
 
     fn of(open: &v1::OpenSession) -> Self {
         let [version, commit] = [&open.version, &open.commit].map(|text| text.chars().take(Self::MAX_CHARS).collect());
-        Self { version, commit, has_archives: open.labels.contains_key(proto::archives::LABEL) }
+        let [has_archives, has_results] =
+            [proto::archives::LABEL, proto::results::LABEL].map(|label| open.labels.contains_key(label));
+        Self { version, commit, has_archives, has_results }
     }
 }
 
@@ -163,6 +169,11 @@ impl Sessions {
         self.standings
             .iter()
             .flat_map(move |(session, standing)| standing.staging.iter().filter(of_job).map(|one| (*session, one)))
+    }
+
+    /// The usage that workers have reported, each with its session.
+    pub(crate) fn usage(&self) -> impl Iterator<Item = (u64, &v1::AttemptUsage)> {
+        self.standings.iter().flat_map(|(session, standing)| standing.usage.iter().map(|one| (*session, one)))
     }
 
     pub(crate) fn attached(&self) -> usize {
@@ -285,6 +296,7 @@ impl Sessions {
                         self.heard.remove(&session);
                     }
                     standing.staging = staging::heard(renew.staging);
+                    standing.usage = renew.usage.iter().take(proto::limits::USAGE_REPORTS).copied().collect();
                     self.caches.set(session, &renew.cached_inputs);
                 }
             }
@@ -504,11 +516,12 @@ impl Sessions {
         // A session noted as silent has had no renewal since, so its timeout keeps running across leader changes.
         let grace_ms = context.settings().session_expiry_ms.saturating_sub(context.settings().silent_after_ms);
         let notes = context.state().has(Feature::MachineSessions);
-        let relabels = context.state().has(Feature::ArchivesLabel);
         for (session, standing) in &mut self.standings {
             let Some(view) = context.state().session(*session).filter(|_| !standing.expiring) else { continue };
-            let archives = standing.attached.as_ref().filter(|_| relabels).map(|attached| attached.build.has_archives);
-            if notes && let Some(note) = standing.notes.news(&view, archives, now_ms) {
+            let build = |feature| Some(&standing.attached.as_ref().filter(|_| context.state().has(feature))?.build);
+            let archives = build(Feature::ArchivesLabel).map(|build| build.has_archives);
+            let results = build(Feature::ResultsLabel).map(|build| build.has_results);
+            if notes && let Some(note) = standing.notes.news(&view, [archives, results], now_ms) {
                 context.propose_urgent(Command::NoteWorker(note), Waiter::Nobody);
             }
             let noted_too_long = view.silent_since_ms.is_some_and(|since| log_ms >= since + grace_ms);

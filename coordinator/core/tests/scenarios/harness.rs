@@ -153,6 +153,14 @@ impl Harness {
         self.open(call, sample::caller("ann", Role::Client), request);
     }
 
+    /// Makes a call that ends at once, and returns its answer or the reason of its refusal.
+    pub fn call(&mut self, caller: Caller, request: Request) -> Result<Response, String> {
+        let call = 1_000 + self.finished.len() as u64;
+        self.open(call, caller, request);
+        let answer = self.answers.iter().find(|(to, _)| to.0 == call).map(|(_, answer)| answer.clone());
+        answer.ok_or_else(|| self.refused.iter().find(|(to, _)| to.0 == call).unwrap().1.reason.clone())
+    }
+
     pub fn submit(&mut self, call: u64, spec: JobSpec) {
         self.ask(call, sample::submit("", spec));
     }

@@ -20,6 +20,8 @@ mod old_workers;
 mod one_caller;
 mod pool_launches;
 mod pools;
+mod results;
+mod revisions;
 mod sample;
 mod schedules;
 mod streams;

@@ -1,10 +1,16 @@
 //! Callers and requests that many tests need.
 
-use proto::internal::{CallRequest, Caller, TaskCall, call_request::Request};
+use proto::internal::{CallRequest, Caller, Grant, TaskCall, call_request::Request};
 use proto::v1::{self, AttemptKey, Ended, JobSpec, OpenSession, Role};
 
 pub fn caller(name: &str, role: Role) -> Caller {
     Caller { name: name.to_owned(), role: role.into(), ..Caller::default() }
+}
+
+/// A user with one role in all queues.
+pub fn user(name: &str, role: v1::UserRole) -> Caller {
+    let roles = vec![v1::RoleBinding { role: role.into(), ..Default::default() }];
+    Caller { grant: Some(Grant { roles, ..Grant::default() }), ..caller(name, Role::Client) }
 }
 
 pub fn job() -> JobSpec {
@@ -28,6 +34,12 @@ pub fn of_task(attempt: AttemptKey, request: Request) -> Request {
 /// The first message of a worker with one cpu.
 pub fn opening() -> OpenSession {
     OpenSession { capacity: Some(v1::Capacity { cpu_milli: 1_000, ..Default::default() }), ..OpenSession::default() }
+}
+
+/// The first message of a worker with two cpus and the features of this release.
+pub fn current_opening() -> OpenSession {
+    let labels = [proto::archives::LABEL, proto::results::LABEL].map(|name| (name.to_owned(), "on".to_owned())).into();
+    OpenSession { labels, capacity: Some(v1::Capacity { cpu_milli: 2_000, ..Default::default() }), ..opening() }
 }
 
 pub const FIRST: AttemptKey = AttemptKey { job_id: 1, ordinal: 0, attempt: 1 };

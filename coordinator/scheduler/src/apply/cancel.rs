@@ -210,6 +210,7 @@ pub(super) fn given_back(attempt: u32, wall_ms: i64) -> EndedAttempt {
         exit_code: 0,
         signal: 0,
         granted_wall_ms: wall_ms,
+        revision: 0,
         start_ms: None,
         end_ms: wall_ms,
         run_ms: 0,

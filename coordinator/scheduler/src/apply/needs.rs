@@ -2,7 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use proto::{ErrorReason, internal::JobSubmission, v1::Resources};
+use proto::{
+    ErrorReason,
+    internal::JobSubmission,
+    v1::{Constraint, Resources},
+};
 
 use crate::{Code, Rejection, State, job::admit_terms, limits};
 
@@ -14,7 +18,7 @@ impl State {
         admit_resources(resources)?;
         Rejection::at_most("alternatives", job.alternatives.len(), limits::ALTERNATIVES, "{} alternatives")?;
         job.alternatives.iter().try_for_each(admit_resources)?;
-        admit_constraints(job)?;
+        admit_constraints(&job.constraints)?;
         self.admit_licenses(&job.licenses)?;
         admit_terms(job, self.most_retries())
     }
@@ -44,10 +48,10 @@ impl State {
     }
 }
 
-fn admit_constraints(job: &JobSubmission) -> Result<(), Rejection> {
-    Rejection::at_most("constraints", job.constraints.len(), limits::CONSTRAINTS, "{} constraints")?;
+pub(super) fn admit_constraints(constraints: &[Constraint]) -> Result<(), Rejection> {
+    Rejection::at_most("constraints", constraints.len(), limits::CONSTRAINTS, "{} constraints")?;
     let long = |text: &String| text.len() > limits::LABEL_BYTES;
-    for one in &job.constraints {
+    for one in constraints {
         if one.labels().any(|label| label.is_empty() || label.len() > limits::LABEL_BYTES)
             || one.values.iter().any(long)
         {

@@ -241,6 +241,7 @@ pub(super) fn fact_of(lease: &Lease, key: &AttemptKey, ended: &Ended, wall_ms: i
         exit_code: ended.exit_code,
         signal: ended.signal,
         granted_wall_ms: lease.granted_wall_ms,
+        revision: lease.revision,
         start_ms: reported.or(lease.start_ms),
         end_ms: if ended.end_time_ms == 0 { wall_ms } else { ended.end_time_ms },
         run_ms: ended.run_ms,

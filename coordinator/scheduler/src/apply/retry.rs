@@ -1,24 +1,18 @@
 //! Retries of tasks that have ended. Attempt numbers continue, retry budgets are reset, and dependent jobs are not
 //! touched.
 
-use proto::{
-    ErrorReason,
-    internal::RetryTasks,
-    v1::{Cause, Resources},
-};
+use proto::{ErrorReason, internal::RetryTasks, v1::Cause};
 
 use super::{
     Step,
     cancel::{admit_selection, given_back, selected},
     dependencies::state_word,
-    needs::admit_resources,
 };
 use crate::{
     Feature, Outcome, Rejection, State,
     job::{DependencyState, Edge, EndedAttempt, Job, Span, TaskPhase},
     limits,
     owners::Holdings,
-    shape::Shape,
 };
 
 impl State {
@@ -34,9 +28,7 @@ impl State {
         })?;
         admit_selection(job, &retry.tasks)?;
         job.admit_all_nodes(&retry.tasks, "retry")?;
-        if let Some(asked) = &retry.resources {
-            admit_resources(&Resources::from(replaced(job.terms.shape(), asked)))?;
-        }
+        self.admit_revision(job, retry)?;
         let spans = selected(job, &retry.tasks);
         let publishing = |span: &Span| {
             let mut within = job.records.range(span.first..span.end);
@@ -132,17 +124,6 @@ pub(crate) fn ordinals_in<'j>(job: &'j Job, spans: &'j [Span], place: TaskPhase)
     })
 }
 
-/// The shape with each resource replaced that is not zero in `by`.
-fn replaced(shape: &Shape, by: &Resources) -> Shape {
-    let or = |new: u64, old: u64| if new == 0 { old } else { new };
-    Shape {
-        cpu_milli: or(by.cpu_milli, shape.cpu_milli),
-        memory_mib: or(by.memory_mib, shape.memory_mib),
-        scratch_gib: or(by.scratch_gib, shape.scratch_gib),
-        gpus: if by.gpus == 0 { shape.gpus } else { by.gpus },
-    }
-}
-
 impl Step<'_> {
     pub fn retry(&mut self, retry: &RetryTasks) -> Outcome {
         let (id, now_ms) = (retry.job_id, self.state.time_ms);
@@ -170,11 +151,7 @@ impl Step<'_> {
                 self.weigh_twins(id, first, end);
             }
         }
-        if let Some(asked) = &retry.resources {
-            let terms = self.state.jobs.get(id).expect("it was looked up").terms.clone();
-            let terms = self.with_shapes(&terms, |shape| replaced(shape, asked));
-            self.replace_terms(id, terms);
-        }
+        self.revise(retry);
         self.settle();
         self.weigh_dependencies(id);
         Outcome::Job(id)

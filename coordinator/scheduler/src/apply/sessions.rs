@@ -62,6 +62,7 @@ impl State {
     pub(crate) fn admit_note(&self, note: &NoteWorker) -> Result<(), Rejection> {
         self.admit_for_session(note.session)?;
         note.archives.map_or(Ok(()), |_| self.admit_since(Feature::ArchivesLabel.since()))?;
+        note.results.map_or(Ok(()), |_| self.admit_since(Feature::ResultsLabel.since()))?;
         note.machine.as_ref().map_or(Ok(()), admit_texts)
     }
 
@@ -235,14 +236,15 @@ impl Step<'_> {
         if let (None, Some(machine)) = (&session.about.machine, &note.machine) {
             Arc::make_mut(&mut session.about).machine = Some(machine.clone());
         }
-        if let Some(supported) = note.archives {
+        for (label, supported) in [(proto::archives::LABEL, note.archives), (proto::results::LABEL, note.results)] {
+            let Some(supported) = supported else { continue };
             let labels = &mut Arc::make_mut(&mut session.about).labels;
-            labels.remove(proto::archives::LABEL);
-            labels.extend(supported.then(|| (proto::archives::LABEL.to_owned(), "on".to_owned())));
+            labels.remove(label);
+            labels.extend(supported.then(|| (label.to_owned(), "on".to_owned())));
         }
         let noted = |text: &str| (!text.is_empty()).then(|| Arc::from(cut(text, limits::REASON_BYTES)));
         let now = (noted(&note.full_disk), noted(&note.rival));
-        if (&session.full_disk, &session.rival) != (&now.0, &now.1) || note.archives.is_some() {
+        if (&session.full_disk, &session.rival) != (&now.0, &now.1) || note.archives.or(note.results).is_some() {
             (session.full_disk, session.rival) = now;
             let (silent, draining) = (session.silent_since_ms.is_some(), !session.accepts());
             self.events.push(Event::SessionChanged { session: note.session, silent, draining });

@@ -1,16 +1,13 @@
 //! Changes to the priority and limits of a job that has not ended. They apply at once, also to running tasks.
 
-use std::sync::Arc;
-
 use proto::{ErrorReason, internal::SetJob};
 
-use super::Step;
+use super::{Step, revisions::limit_running_revisions};
 use crate::{
     Event, Outcome, Rejection, State,
     job::{JobSettings, Phase, admit_time_limit},
     limits,
     requirements::Requirements,
-    shape::Shape,
 };
 
 impl State {
@@ -58,7 +55,8 @@ impl Step<'_> {
             let since = job.extra.as_deref().and_then(|extra| extra.released_ms);
             job.start_limits(since.unwrap_or(now_ms));
         }
-        if time_limit_ms != before.ask.time_limit_ms {
+        let reaches_former = set.time_limit_ms.is_some_and(|limit_ms| limit_running_revisions(job, limit_ms));
+        if time_limit_ms != before.ask.time_limit_ms || reaches_former {
             self.events.push(Event::TimeLimitChanged { job: id, time_limit_ms });
         }
         self.touch(id);
@@ -102,12 +100,5 @@ impl Step<'_> {
         }
         // Settling updates the ready index, the deadlines and the counts.
         self.touch(id);
-    }
-
-    /// The same terms with other resources.
-    pub(super) fn with_shapes(&mut self, terms: &Arc<JobSettings>, shape: impl Fn(&Shape) -> Shape) -> JobSettings {
-        let ask =
-            Requirements { shapes: terms.ask.shapes.iter().map(shape).collect(), ..Requirements::clone(&terms.ask) };
-        JobSettings { ask: self.state.indexes.intern_ask(ask), ..JobSettings::clone(terms) }
     }
 }

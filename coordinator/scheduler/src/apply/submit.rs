@@ -2,6 +2,7 @@
 
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
+use bytes::Bytes;
 use imbl::OrdMap;
 use proto::{
     ErrorReason,
@@ -158,7 +159,12 @@ impl State {
         }
         self.admit_dependencies(job, tasks, sizes)?;
         admit_blob_count(job)?;
-        for hash in &job.blobs {
+        self.admit_stored(&job.blobs)?;
+        Ok(tasks)
+    }
+
+    pub(super) fn admit_stored(&self, blobs: &[Bytes]) -> Result<(), Rejection> {
+        for hash in blobs {
             let known = Hash::try_from(&hash[..]).is_ok_and(|hash| self.blobs.stored.contains_key(&hash));
             if !known {
                 let message = "the job refers to a blob that isn't stored, or isn't any more";
@@ -166,7 +172,7 @@ impl State {
                     .hint("upload it again: a blob that no job refers to is kept for an hour"));
             }
         }
-        Ok(tasks)
+        Ok(())
     }
 
     fn admit_dependencies(&self, job: &JobSubmission, tasks: u64, sizes: &[u64]) -> Result<(), Rejection> {

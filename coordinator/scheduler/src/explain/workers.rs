@@ -150,7 +150,7 @@ impl State {
                 Some((proto::gang::LABEL, "on")) => {
                     "a node needs a current worker with `multi_node = true`, on a network that is open between workers"
                 }
-                Some((proto::archives::LABEL, "on")) => {
+                Some((proto::archives::LABEL | proto::results::LABEL, "on")) => {
                     "upgrade the workers: their release is too old for this job's options"
                 }
                 _ => "add matching workers, or submit it without the constraint",

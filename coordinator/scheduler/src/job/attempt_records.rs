@@ -33,16 +33,19 @@ pub(crate) struct EndedAttempt {
     pub log_proof: Option<LogProof>,
     /// The digest, present from [`crate::Feature::Images`] on, for attempts that ran in an image.
     pub image: Option<Digest>,
+    /// The job's revision at the grant.
+    pub revision: u32,
     pub detail: Box<str>,
 }
 
 /// The value that a stored log is verified against (lib/log-format/src/proof.rs).
 pub(crate) type LogProof = [u8; limits::LOG_PROOF_BYTES];
 
-/// Flags in an entry's place byte: the entry has a start time, a log proof, an image digest.
+/// Flags in an entry's place byte: the entry has a start time, a log proof, an image digest, a revision.
 const STARTED: u8 = 8;
 const PROVEN: u8 = 16;
 const IN_IMAGE: u8 = 32;
+const REVISED: u8 = 64;
 
 /// The facts of one chunk of tasks.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -132,7 +135,8 @@ impl AttemptRecords {
         let started = if fact.start_ms.is_some() { STARTED } else { 0 };
         let proven = if fact.log_proof.is_some() { PROVEN } else { 0 };
         let in_image = if fact.image.is_some() { IN_IMAGE } else { 0 };
-        out.put_u8(fact.place as u8 | started | proven | in_image);
+        let revised = if fact.revision > 0 { REVISED } else { 0 };
+        out.put_u8(fact.place as u8 | started | proven | in_image | revised);
         out.put_u8(fact.cause as u8);
         encode_varint(fact.session, out);
         encode_varint(zigzag(i64::from(fact.exit_code)), out);
@@ -146,6 +150,9 @@ impl AttemptRecords {
             encode_varint(amount, out);
         }
         encode_varint(u64::from(fact.log_bundle), out);
+        if fact.revision > 0 {
+            encode_varint(u64::from(fact.revision), out);
+        }
         if let Some(proof) = &fact.log_proof {
             out.put_slice(proof);
         }
@@ -178,6 +185,7 @@ impl AttemptRecords {
         let end_ms = granted_wall_ms.wrapping_add(unzigzag(varint(&mut rest)));
         let [run_ms, cpu_ms, max_memory_kib, stdout_bytes, stderr_bytes] = [(); 5].map(|()| varint(&mut rest));
         let log_bundle = varint(&mut rest) as u32;
+        let revision = if flags & REVISED != 0 { varint(&mut rest) as u32 } else { 0 };
         let log_proof = (flags & PROVEN != 0).then(|| {
             let mut proof = LogProof::default();
             rest.copy_to_slice(&mut proof);
@@ -203,6 +211,7 @@ impl AttemptRecords {
             log_bundle,
             log_proof,
             image,
+            revision,
             detail: String::from_utf8_lossy(&rest[..length]).into(),
         };
         (fact, head.before)
@@ -234,7 +243,7 @@ impl AttemptRecords {
         if rest.len() < 2 || rest[0] & 7 > 5 {
             return None;
         }
-        let numbers = if rest[0] & STARTED != 0 { 12 } else { 11 };
+        let numbers = 11 + (rest[0] & (STARTED | REVISED)).count_ones();
         let proof = if rest[0] & PROVEN != 0 { size_of::<LogProof>() } else { 0 };
         let image = if rest[0] & IN_IMAGE != 0 { size_of::<Digest>() } else { 0 };
         rest.advance(2);
@@ -283,6 +292,7 @@ mod tests {
             stdout_bytes: 0,
             stderr_bytes: u64::MAX,
             log_bundle: 7,
+            revision: attempt / 4,
             log_proof: attempt.is_multiple_of(3).then_some([attempt as u8; 12]),
             image: attempt.is_multiple_of(5).then_some(Digest([attempt as u8; 32])),
             detail: format!("attempt {attempt} é").into(),

@@ -53,6 +53,8 @@ pub(crate) struct Lease {
     pub granted_wall_ms: i64,
     /// Log time of its grant.
     pub granted_ms: u64,
+    /// The job's revision at the grant.
+    pub revision: u32,
     /// The stop request, present once the attempt was asked to stop.
     pub kill: Option<Kill>,
     /// The start time, by the worker's clock; known once the task was reported to run.

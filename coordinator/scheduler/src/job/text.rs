@@ -1,6 +1,6 @@
 //! A job's name and spec in a single allocation, because there may be millions of jobs.
 
-/// A job's name and spec, which never change after the submit.
+/// A job's name and its current spec.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Text(Box<[u8]>);
 

@@ -20,6 +20,8 @@ const RECORDS_BYTES: u64 = 2_240;
 const RECORD_BYTES: u64 = 376;
 /// A manifest that waits to be published, at the largest size that workers send inline.
 const PUBLICATION_BYTES: u64 = 4 << 10;
+/// A former revision without its spec, in a list that is half full.
+const REVISION_BYTES: u64 = 192;
 /// The first node of a `BTreeMap`.
 const MAP_BYTES: u64 = 640;
 /// Settings, their requirements and their entries in the indexes. Requirements count as if they were never shared.
@@ -48,7 +50,9 @@ fn of_extra(extra: &RareFields) -> u64 {
     let edges = extra.after.len() as u64 * 3 * INDEX_BYTES;
     let groups = extra.failures.groups.values().map(|group| 128 + group.detail.len() as u64);
     let failures = if groups.len() == 0 { 0 } else { MAP_BYTES + groups.sum::<u64>() };
-    EXTRA_BYTES + lists + edges + failures + extra.outputs.footprint() + extra.keys.footprint()
+    let revisions = extra.revisions.as_deref().into_iter().flatten();
+    let revisions: u64 = revisions.map(|former| REVISION_BYTES + allocated(former.spec.len() as u64)).sum();
+    EXTRA_BYTES + lists + revisions + edges + failures + extra.outputs.footprint() + extra.keys.footprint()
 }
 
 pub(crate) fn of_settings(settings: &JobSettings) -> u64 {

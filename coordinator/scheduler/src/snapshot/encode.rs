@@ -253,7 +253,7 @@ fn job_pieces(shard: &[(u64, &Arc<Job>)]) -> Vec<Piece> {
             piece.terms.push(job.terms.message());
             piece.terms.len() as u32 - 1
         });
-        bytes += job.text.spec().len() + job.text.name().len() + 100;
+        bytes += job.text.spec().len() + job.text.name().len() + job.replaced_spec_bytes() + 100;
         piece.jobs.push(job_of(job, terms));
         if bytes >= PIECE_BYTES {
             pieces.push(Piece::Jobs(std::mem::take(&mut piece)));
@@ -342,7 +342,7 @@ fn extra_of(extra: &RareFields) -> state_jobs::Extra {
         lost_cpu_ms: extra.losses.cpu_ms,
         evicted_for: extra.evicted_for,
         waiting_since_ms: extra.waiting_since_ms,
-        revisions: Vec::new(),
+        revisions: extra.revisions.as_deref().cloned().unwrap_or_default(),
     }
 }
 
@@ -405,7 +405,7 @@ fn record_of(ordinal: u32, record: &Record) -> state_tasks::Record {
             granted_ms: lease.granted_ms,
             start_ms: lease.start_ms,
             image_digest: lease.image.as_ref().map(|digest| digest.0.to_vec()).unwrap_or_default().into(),
-            revision: 0,
+            revision: lease.revision,
             ahead: lease.ahead,
             pinned: lease.pinned.as_deref().map(|shape| (*shape).into()),
         })),

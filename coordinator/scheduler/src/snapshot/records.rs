@@ -5,7 +5,11 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use imbl::OrdMap;
 use proto::{
-    internal::{JobTerms, state_jobs, state_tasks},
+    internal::{
+        JobTerms,
+        state_jobs::{self, FormerRevision},
+        state_tasks,
+    },
     v1::{Cause, DependencyCondition},
 };
 
@@ -77,6 +81,8 @@ fn read_extra(extra: state_jobs::Extra) -> Result<RareFields, SnapshotError> {
             (kind, Group { count: group.count, ordinals: group.ordinals, detail: group.detail.into() })
         })
         .collect();
+    // A slice would keep the whole piece in memory.
+    let copied = |former: &FormerRevision| FormerRevision { spec: Bytes::copy_from_slice(&former.spec), ..*former };
     Ok(RareFields {
         ranges: (!extra.ranges.is_empty()).then(|| Array::new(extra.ranges)),
         after: extra
@@ -110,6 +116,7 @@ fn read_extra(extra: state_jobs::Extra) -> Result<RareFields, SnapshotError> {
         losses: Losses { evictions: extra.evictions, cpu_ms: extra.lost_cpu_ms },
         evicted_for: extra.evicted_for,
         waiting_since_ms: extra.waiting_since_ms,
+        revisions: (!extra.revisions.is_empty()).then(|| Arc::new(extra.revisions.iter().map(copied).collect())),
     })
 }
 
@@ -154,6 +161,7 @@ pub(super) fn read_record(record: state_tasks::Record) -> Result<Record, Snapsho
             granted_index: lease.granted_index,
             granted_wall_ms: lease.granted_wall_ms,
             granted_ms: lease.granted_ms,
+            revision: lease.revision,
             kill: lease
                 .kill_index
                 .map(|index| Kill { index, cause: Cause::try_from(lease.kill_cause).unwrap_or_default() }),

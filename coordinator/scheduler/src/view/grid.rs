@@ -251,6 +251,7 @@ fn session_view(id: u64, session: &Session) -> SessionView {
         draining: !session.accepts(),
         on_machine: session.about.machine.is_some(),
         has_archives: session.about.labels.contains_key(proto::archives::LABEL),
+        has_results: session.about.labels.contains_key(proto::results::LABEL),
         full_disk: session.full_disk.clone(),
         rival: session.rival.clone(),
         applied_sequence: session.applied_sequence,

@@ -29,7 +29,7 @@ impl State {
         Some(v1::Job { failures: failures_of(job), ..view_of(id, job) })
     }
 
-    /// The spec as it was submitted: an encoded `JobSpec` without ranges, dependencies and hold.
+    /// The current spec: an encoded `JobSpec` without ranges, dependencies and hold.
     pub fn spec(&self, id: u64) -> Option<Bytes> {
         self.jobs.get(id).map(|job| Bytes::copy_from_slice(job.text.spec()))
     }
@@ -99,6 +99,17 @@ impl State {
             }
         }
         found.into_iter().collect()
+    }
+
+    /// The unfinished jobs that depend directly on this one.
+    pub fn open_dependents(&self, id: u64) -> impl Iterator<Item = u64> {
+        self.indexes.open_dependents.range((id, 0)..=(id, u64::MAX)).map(|(_, dependent)| *dependent)
+    }
+
+    /// Whether a job needs workers that know the grid's place for results.
+    pub fn needs_results_label(&self, id: u64) -> bool {
+        let mut constraints = self.jobs.get(id).into_iter().flat_map(|job| job.terms.ask.constraints.iter());
+        constraints.any(|one| *one.label == *proto::results::LABEL)
     }
 
     /// The newest job of an owner, which may have been removed.

@@ -167,6 +167,10 @@ impl State {
             }
             (TaskPhase::Pending | TaskPhase::Active | TaskPhase::Blocked, _) => {}
         }
+        if job.revision() > 0 {
+            let open = record.and_then(|record| self.open_attempt(record)).map(|attempt| attempt.revision);
+            task.revision = open.or_else(|| Some(job.newest_fact(ordinal)?.revision)).unwrap_or_default();
+        }
         if attempts {
             task.attempts = job.facts(ordinal).iter().map(|fact| self.attempt_of(fact)).collect();
             task.attempts.extend(record.and_then(|record| self.open_attempt(record)));
@@ -242,7 +246,7 @@ impl State {
             image_digest: fact.image.map(|digest| digest.to_string()).unwrap_or_default(),
             stdout_bytes: fact.stdout_bytes,
             stderr_bytes: fact.stderr_bytes,
-            revision: 0,
+            revision: fact.revision,
         }
     }
 
@@ -266,6 +270,7 @@ impl State {
             state: lease_state(lease) as i32,
             worker: self.worker_of(lease.session),
             create_time: Some(timestamp(lease.granted_wall_ms)),
+            revision: lease.revision,
             start_time: lease.start_ms.map(timestamp),
             image_digest: lease.image.as_ref().map(|digest| digest.to_string()).unwrap_or_default(),
             ..v1::Attempt::default()

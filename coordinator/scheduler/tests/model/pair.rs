@@ -480,6 +480,7 @@ impl Pair {
             tasks,
             failed_only,
             resources: (cpu > 0).then(|| Resources { cpu_milli: u64::from(cpu) * 1000, ..Resources::default() }),
+            ..RetryTasks::default()
         }));
         if self.has_moved(id) {
             assert!(applied.outcomes[0].as_ref().is_err_and(|refused| refused.reason.as_str() == "JOB_MOVED"));

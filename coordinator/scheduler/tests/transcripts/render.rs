@@ -217,6 +217,9 @@ pub fn task(task: &v1::Task) -> String {
         let cause = cause_word(attempt.cause());
         let state = word(attempt.state().as_str_name(), "TASK_STATE_");
         parts.push(format!("[{} {state} {cause} {}]", attempt.number, attempt.worker));
+        if attempt.revision > 0 {
+            parts.push(format!("rev {}", attempt.revision));
+        }
         if !attempt.image_digest.is_empty() {
             parts.push(format!("in {}", attempt.image_digest));
         }

@@ -27,12 +27,9 @@ use crate::{
         routes::Boxed,
         status,
     },
-    auth::{
-        credentials::Broker,
-        issuing::{
-            self, IssueError,
-            proven::{ProofError, Proven},
-        },
+    auth::issuing::{
+        self, IssueError,
+        proven::{ProofError, Proven},
     },
     clock,
     cluster::member::Member,
@@ -60,14 +57,12 @@ pub struct Identities {
     member: Arc<Member>,
     /// Limits concurrent certificate requests, by address.
     knocks: Permits<IpAddr>,
-    broker: Option<Arc<Broker>>,
 }
 
 impl Identities {
     pub fn service(front: Frontend) -> Boxed {
         let (member, of_core) = (Arc::clone(front.member()), front.methods(REQUEST_BYTES));
-        let broker = Broker::new(&member.config).map(Arc::new);
-        let identities = Self { front, member, knocks: Permits::new(MAX_CERTIFICATE_CALLS), broker };
+        let identities = Self { front, member, knocks: Permits::new(MAX_CERTIFICATE_CALLS) };
         Boxed::new(service_fn(move |request: http::Request<Body>| {
             let (identities, of_core) = (identities.clone(), of_core.clone());
             async move {
@@ -111,7 +106,7 @@ impl Identities {
 
     async fn get_folders(self, request: Request<GetFoldersRequest>) -> Result<Response<Folders>, Status> {
         let (_, extensions, message) = request.into_parts();
-        let broker = self.broker.filter(|_| message.credentials);
+        let broker = self.front.broker.clone().filter(|_| message.credentials);
         let answer = self.front.unary(&extensions, call_request::Request::GetFolders(message)).await?;
         let call_response::Response::Folders(mut folders) = answer else {
             return Err(status::internal("an answer of another kind"));

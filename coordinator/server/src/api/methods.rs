@@ -92,6 +92,15 @@ impl Service<http::Request<Body>> for Methods {
             "/millgrid.v1.JobService/UploadArchive" => {
                 own!(unary upload_archive(v1::UploadArchiveRequest) -> v1::UploadArchiveResponse)
             }
+            "/millgrid.v1.JobService/ListResults" => {
+                own!(unary list_results(v1::ListResultsRequest) -> v1::ListResultsResponse)
+            }
+            "/millgrid.v1.JobService/DeleteResults" => {
+                own!(unary delete_results(v1::DeleteResultsRequest) -> v1::DeleteResultsResponse)
+            }
+            "/millgrid.v1.JobService/GetResultQuota" => {
+                own!(unary result_quota(v1::GetResultQuotaRequest) -> v1::ResultQuota)
+            }
             "/millgrid.v1.WorkerSessionService/Session" => {
                 own!(streaming session(Streaming<v1::WorkerMessage>) -> Answers<v1::CoordinatorMessage>)
             }

@@ -34,6 +34,9 @@ pub const METHODS: &[(&str, &[Role])] = &[
     (ISSUE_CERTIFICATE, CLIENTS_AND_WORKERS),
     ("/millgrid.v1.JobService/StreamJobs", CLIENTS),
     ("/millgrid.v1.JobService/UploadArchive", CLIENTS),
+    ("/millgrid.v1.JobService/ListResults", CLIENTS),
+    ("/millgrid.v1.JobService/DeleteResults", CLIENTS),
+    ("/millgrid.v1.JobService/GetResultQuota", CLIENTS),
     ("/millgrid.v1.WorkerSessionService/Session", WORKERS),
     ("/millgrid.v1.ClusterService/GetClusterStatus", CLIENTS),
     // A starting coordinator calls this to discover the members.

@@ -111,6 +111,8 @@ fn check(keys: Keys) -> Result<Config, InvalidConfigError> {
         election,
         grid_prefix,
         archive_quota_gib: keys.archive_quota_gib,
+        result_quota_gib: keys.result_quota_gib,
+        result_days: keys.result_days,
         backup_interval: match keys.backup_interval.as_str() {
             "none" => None,
             text => match pause("backup_interval", text)? {

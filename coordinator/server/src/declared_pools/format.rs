@@ -74,9 +74,11 @@ pub fn parse(
         all.check()?;
         *roles = all.roles;
     }
-    // As for a pool that was made by hand, a job with an image or an archive must be able to start the first machine.
-    let mut labels =
-        BTreeMap::from([proto::image::LABEL, proto::archives::LABEL].map(|name| (name.to_owned(), "on".to_owned())));
+    // As for a pool that was made by hand, a job that needs one of these features must be able to start the first machine.
+    let mut labels = BTreeMap::from(
+        [proto::image::LABEL, proto::archives::LABEL, proto::results::LABEL]
+            .map(|name| (name.to_owned(), "on".to_owned())),
+    );
     labels.extend(json.expected_labels.into_iter().flatten().filter_map(|(name, value)| Some((name, value?))));
     labels.extend(certified);
     let milliseconds = |seconds: u32| u64::from(seconds) * 1_000;
@@ -123,7 +125,7 @@ mod tests {
         assert_eq!((pool.min, pool.max, pool.idle_ms, pool.boot_ms), (0, 5, Some(300_000), None));
         let machine = Capacity { cpu_milli: 4_000, memory_mib: 16_384, gpus: 1, scratch_gib: limits::SCRATCH_GIB };
         assert_eq!((pool.machine, pool.prices[0].micros_an_hour), (Some(machine), 1_006_000));
-        assert_eq!(pool.labels.keys().collect::<Vec<_>>(), ["archives", "gpu_model", "images", "team"]);
+        assert_eq!(pool.labels.keys().collect::<Vec<_>>(), ["archives", "gpu_model", "images", "results", "team"]);
         assert_eq!((roles[0].pool.as_str(), roles[0].labels.len()), ("gpu", 1));
         let again = parse("other", FULL_EXAMPLE, "eu-central-1", &mut roles).unwrap_err().to_string();
         assert!(again.contains("another pool") && roles.len() == 1, "{again}");

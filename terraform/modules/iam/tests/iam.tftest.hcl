@@ -77,12 +77,14 @@ run "workers_reach_what_they_are_given" {
     condition = toset(flatten([for statement in data.aws_iam_policy_document.worker["cpu"].statement : statement.resources if contains(statement.actions, "s3:PutObject")])) == toset([
       "arn:aws:s3:::lab-bucket/grid/logs/*",
       "arn:aws:s3:::lab-bucket/grid/manifests/*",
+      "arn:aws:s3:::lab-bucket/grid/results/*",
+      "arn:aws:s3:::lab-bucket/grid/failed/*",
       "arn:aws:s3:::lab-bucket/grid/checkpoints/*",
       "arn:aws:s3:::lab-bucket/grid/logs/running/*",
       "arn:${data.aws_partition.this.partition}:s3:::lab-bucket/jobs/*",
       "arn:${data.aws_partition.this.partition}:s3:::results/cpu/*",
     ])
-    error_message = "Workers write logs, lists of outputs, checkpoints, and the folders of their pool: neither backups nor members."
+    error_message = "Workers write logs, lists of outputs, results, checkpoints, and the folders of their pool: neither backups nor members."
   }
 
   assert {

@@ -28,12 +28,12 @@ run "the_bucket_is_encrypted_closed_and_tidy" {
 
   assert {
     condition = alltrue([
-      for prefix in ["grid/archives/", "grid/leads"] : anytrue([
+      for prefix in ["grid/archives/", "grid/failed/", "grid/leads", "grid/results/"] : anytrue([
         for rule in aws_s3_bucket_lifecycle_configuration.this.rule :
         try(rule.filter[0].prefix == prefix && rule.noncurrent_version_expiration[0].noncurrent_days == 1 && length(rule.expiration) == 0, false)
       ])
     ])
-    error_message = "Old versions of the heartbeat and of deleted archives go after a day, and current ones stay."
+    error_message = "Old versions of the heartbeat and of deleted archives and results go after a day, and current ones stay."
   }
 
   assert {

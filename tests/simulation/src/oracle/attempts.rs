@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use proto::v1::{Cause, DependencyCondition, JobState, TaskState};
+use proto::v1::{Cause, DependencyCondition, JobSpec, JobState, TaskState};
 use scheduler::End;
 use worker_core::{Key, Task};
 
@@ -24,6 +24,7 @@ impl Oracle {
             self.violated("I4", format!("attempt {key} was started twice"));
         }
         self.check_barrier(key);
+        self.check_revision(task);
         // A retry gives a task, and whatever waits for it, a new life.
         if self.retried.contains(&key.job) {
             return;
@@ -41,6 +42,23 @@ impl Oracle {
             self.violated("I12", format!("attempt {key} is start number {starts} with {retries} retries"));
         }
         self.check_parents(key);
+    }
+
+    /// An attempt runs the spec of the revision that is recorded for it.
+    fn check_revision(&mut self, task: &Task) {
+        let key = task.key;
+        let attempts = self.state.task(key.job, key.ordinal, true).unwrap_or_default().attempts;
+        let Some(recorded) = attempts.iter().find(|one| one.number == key.attempt && !one.worker.is_empty()) else {
+            return;
+        };
+        let (ran, number) = (task.job.revision, recorded.revision);
+        let spec = self.state.spec_of_revision(key.job, number).and_then(|spec| JobSpec::decode(spec).ok());
+        if ran != number || spec.map(|spec| spec.env).as_ref() != task.job.spec.as_ref().map(|spec| &spec.env) {
+            self.violated(
+                "revision",
+                format!("{key} runs a spec sent as revision {ran}, not that of revision {number}"),
+            );
+        }
     }
 
     /// The exit code that asks for another attempt fails no task, whatever is left of its retries.

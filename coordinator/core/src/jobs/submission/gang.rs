@@ -3,7 +3,7 @@
 use proto::{
     internal::{JobSubmission, Refusal},
     limits,
-    v1::{Constraint, IndexRange, JobSpec, Launch},
+    v1::{IndexRange, JobSpec, Launch},
 };
 
 use crate::refusal::invalid;
@@ -42,10 +42,7 @@ pub(super) fn add_terms(spec: &JobSpec, ready_time_ms: Option<u64>, job: &mut Jo
     job.ranges = vec![IndexRange { first: 0, last: u64::from(spec.nodes) - 1, step: 1 }];
     // A session's labels outlast a rollback of its agent, except `archives`, which came with the same release as nodes.
     for label in [proto::gang::LABEL, proto::archives::LABEL] {
-        let is_on = Constraint { label: label.to_owned(), values: vec!["on".to_owned()], ..Constraint::default() };
-        if !job.constraints.contains(&is_on) {
-            job.constraints.push(is_on);
-        }
+        super::require_label(job, label);
     }
 }
 

@@ -47,22 +47,28 @@ impl Notes {
         !self.full_disk.is_empty()
     }
 
-    /// The command that updates the state's notes, if they differ and an update is due. `archives` is whether the
-    /// connected agent supports them: it may be of another release than the one that opened the session.
-    pub(super) fn news(&mut self, session: &SessionView, archives: Option<bool>, now_ms: u64) -> Option<NoteWorker> {
+    /// The command that updates the state's notes, if they differ and an update is due. The two flags say what the
+    /// connected agent supports: it may be of another release than the one that opened the session.
+    pub(super) fn news(
+        &mut self,
+        session: &SessionView,
+        [archives, results]: [Option<bool>; 2],
+        now_ms: u64,
+    ) -> Option<NoteWorker> {
         self.rival.take_if(|(_, asked_ms)| now_ms >= *asked_ms + NAME_WAITER_TIMEOUT_MS);
         let rival = self.rival.as_ref().map_or("", |(host, _)| host);
         let noted = [&session.full_disk, &session.rival].map(|noted| noted.as_deref().unwrap_or_default());
         // A session opened before the rules knew machines gets its machine recorded now.
         let machine = self.machine.clone().filter(|_| !session.on_machine);
         let archives = archives.filter(|supported| *supported != session.has_archives);
-        let known = noted == [self.full_disk.as_str(), rival] && machine.is_none() && archives.is_none();
+        let results = results.filter(|supported| *supported != session.has_results);
+        let known = noted == [self.full_disk.as_str(), rival] && machine.is_none() && archives.or(results).is_none();
         if known || now_ms < self.noted_ms + NOTE_MS {
             return None;
         }
         self.noted_ms = now_ms;
         let (full_disk, rival) = (self.full_disk.clone(), rival.to_owned());
-        Some(NoteWorker { session: session.id, full_disk, rival, machine, archives, results: None })
+        Some(NoteWorker { session: session.id, full_disk, rival, machine, archives, results })
     }
 
     /// Records which disk of the worker is full; empty means none.

@@ -1,0 +1,147 @@
+//! A retry's change of what a job runs, and the list of a job's revisions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proto::{
+    ErrorReason,
+    archives::PROJECT_PATH,
+    image::{Location, Reference},
+    internal::{Refusal, SpecChange},
+    legacy,
+    ranges::Effort,
+    v1::{Archive, JobChange, JobSpec, RetryJobRequest, Revision},
+};
+use scheduler::State;
+
+use crate::{
+    auth::{
+        access,
+        authorization::{self, Permission, Rights},
+    },
+    calls::CallOrigin,
+    core::context::Context,
+    jobs::{staging, submission},
+    refusal::{self, Code, refusal},
+};
+
+/// The changed variables that a list of revisions shows.
+const MAX_SHOWN_VARIABLES: usize = 64;
+
+/// Refuses a change unless the caller owns the job and could submit the changed job now. Not even an admin may change
+/// another's job, because the new code runs in the owner's name and with the owner's secrets.
+pub(crate) fn check_rights(context: &Context, asker: &CallOrigin, asked: &RetryJobRequest) -> Result<(), Refusal> {
+    let (state, job) = (context.state(), asked.job_id);
+    let Some((change, (owner, _))) = asked.change.as_ref().zip(state.whose(job)) else { return Ok(()) };
+    let spec = changed(current_spec(state, job)?, change.clone());
+    // A job that a task has submitted has fewer rights than one that a person has.
+    if owner != asker.caller.name || (asker.parent.is_some() && spec.parent.is_none()) {
+        let message = format!("only `{owner}` in person may change the project, image or environment of job {job}");
+        let hint = "retry it without these options, or submit a job of your own";
+        return Err(refusal(Code::PermissionDenied, ErrorReason::NotOwner, message, hint));
+    }
+    Rights::of(state, &asker.caller).check(&Permission::submit([&spec]), |job| state.whose(job))?;
+    access::check_job(context, &asker.caller, &spec)
+}
+
+/// The job's new spec, validated like a submit; `None` if nothing changes.
+pub(crate) fn admit(
+    context: &Context,
+    asker: &CallOrigin,
+    job: u64,
+    change: JobChange,
+) -> Result<Option<SpecChange>, Refusal> {
+    let state = context.state();
+    let before = current_spec(state, job)?;
+    // The same tag may name another image by now, which workers look up for each revision.
+    let names_image = !change.image.is_empty();
+    let mut spec = changed(before.clone(), change);
+    if spec == before && !names_image {
+        return Ok(None);
+    }
+    spec.grant = authorization::encoded_grant(&asker.caller);
+    let mut encoded = spec.encode_to_vec();
+    if state.has_legacy_syntax(job, &encoded) {
+        legacy::mark_current(&mut encoded);
+    }
+    let spec = encoded.into();
+    // The submit's own spec isn't used: the job keeps its parent and its place for results.
+    let whole = state.submission(job).and_then(|view| submission::write(&spec, &view)).unwrap_or_default();
+    let mut checked = submission::admit_any_size(whole, context, Some(asker), &mut Effort::of_a_request())?;
+    submission::require_label(&mut checked, proto::results::LABEL);
+    let base_revision = state.current_revision(job);
+    Ok(Some(SpecChange { base_revision, spec, blobs: checked.blobs, constraints: checked.constraints }))
+}
+
+/// All revisions of a job; none if it was never changed. `may_read` is whether the caller may read the job's spec.
+pub(crate) fn list(state: &State, job: u64, may_read: bool) -> Vec<Revision> {
+    let newest @ 1.. = state.current_revision(job) else { return Vec::new() };
+    let mut revisions: Vec<Revision> = (0..=newest).filter_map(|number| state.revision(job, number)).collect();
+    if !may_read {
+        return revisions;
+    }
+    // Many revisions may share one large spec, which is decoded once.
+    let encoded = |number| state.spec_of_revision(job, number).unwrap_or_default();
+    let distinct: BTreeSet<&[u8]> = (0..=newest).map(encoded).collect();
+    let specs: BTreeMap<_, _> =
+        distinct.into_iter().map(|spec| (spec, JobSpec::decode(spec).unwrap_or_default())).collect();
+    // A change never removes a variable, so the newest spec has them all.
+    let variables = specs[encoded(newest)].env.iter();
+    let differing = variables.filter(|(name, value)| specs.values().any(|spec| spec.env.get(*name) != Some(value)));
+    let names: Vec<&String> = differing.map(|(name, _)| name).take(MAX_SHOWN_VARIABLES).collect();
+    for revision in &mut revisions {
+        let spec = &specs[encoded(revision.number)];
+        revision.project_hash = spec.project().map(|project| project.hash.clone()).unwrap_or_default();
+        revision.image = spec.image.as_ref().map(|image| image.reference.clone()).unwrap_or_default();
+        let shown = |name: &&String| Some((staging::line(name), staging::line(spec.env.get(*name)?)));
+        revision.env = names.iter().filter_map(shown).collect();
+    }
+    revisions
+}
+
+/// The stored spec, in today's placeholder syntax.
+fn current_spec(state: &State, job: u64) -> Result<JobSpec, Refusal> {
+    let encoded = state.spec(job).ok_or_else(|| refusal::job_not_found(job))?;
+    let mut spec = JobSpec::decode(encoded.clone()).unwrap_or_default();
+    if state.has_legacy_syntax(job, &encoded) {
+        legacy::to_current_syntax(&mut spec);
+    }
+    Ok(spec)
+}
+
+fn changed(mut spec: JobSpec, JobChange { project, files, image, env }: JobChange) -> JobSpec {
+    if let Some(project) = project {
+        let project = Archive { path: PROJECT_PATH.to_owned(), ..project };
+        match spec.archives.iter_mut().find(|archive| archive.path == PROJECT_PATH) {
+            Some(former) => *former = project,
+            None => spec.archives.insert(0, project),
+        }
+    }
+    let mut files: BTreeMap<_, _> = files.into_iter().map(|file| (file.path.clone(), file)).collect();
+    for former in &mut spec.files {
+        if let Some(file) = files.remove(&former.path) {
+            *former = file;
+        }
+    }
+    spec.files.extend(files.into_values());
+    spec.env.extend(env);
+    if !image.is_empty() {
+        // Without any of these, the job's staging was never decided.
+        spec.current_staging |= spec.outputs.is_empty() && spec.checkpoint.is_none() && spec.image.is_none();
+        spec.reveal_reuse();
+        let former = spec.image.get_or_insert_default();
+        if registry_of(&former.reference) != registry_of(&image) {
+            // One registry's password must not be sent to another.
+            former.secret.clear();
+        }
+        former.reference = image;
+        spec.hide_reuse_by_tag();
+    }
+    spec
+}
+
+fn registry_of(reference: &str) -> Option<String> {
+    match Reference::parse(reference).ok()?.location {
+        Location::Registry { host, .. } => Some(host),
+        Location::S3(_) | Location::Disk(_) => None,
+    }
+}

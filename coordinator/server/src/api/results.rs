@@ -1,0 +1,128 @@
+//! `ListResults` and `DeleteResults`: the core authorizes the caller and names the job's place, and this front works on S3.
+//!
+//! *Invariant*: a URL is signed only for a key inside the job's own place. Manifests come from workers, and may name any key.
+
+mod pages;
+mod quota;
+
+use std::time::Duration;
+
+use proto::{
+    ErrorReason,
+    folders::Use,
+    internal::{AllowDeleteResultsRequest, FindResultsRequest, ResultPlace, call_request, call_response},
+    v1::{DeleteResultsRequest, DeleteResultsResponse, Folders, ListResultsRequest, ListResultsResponse, ResultFile},
+};
+use tonic::{Code, Extensions, Request, Response, Status};
+
+pub(super) use self::quota::UsageCache;
+use super::{Frontend, status, weighed};
+use crate::bucket::{Bucket, BucketError};
+
+const URL_LIFETIME: Duration = Duration::from_secs(3_600);
+/// The files of each kind that one call deletes, so that it ends within a client's timeout.
+const MAX_DELETES: usize = 256;
+
+impl Frontend {
+    pub(super) async fn list_results(
+        &self,
+        request: Request<ListResultsRequest>,
+    ) -> Result<Response<ListResultsResponse>, Status> {
+        let (_, extensions, asked) = request.into_parts();
+        let find = FindResultsRequest { job_id: asked.job_id, ranges: asked.ranges.clone() };
+        let place = self.place(&extensions, call_request::Request::FindResults(find)).await?;
+        let own = &self.member.bucket;
+        let mut page = match asked.failed {
+            true => pages::failed(own, &place.failed, &asked).await?,
+            false => pages::published(self, &extensions, &place, &asked).await?,
+        };
+        if let Some(folder) = if asked.failed { Some(&*place.failed) } else { below_grid(&place) } {
+            sign(own, folder, &mut page.files).await?;
+        } else if !place.published.is_empty() && !page.files.is_empty() {
+            match self.owners_place(&place).await {
+                Ok(bucket) => sign(&bucket, "", &mut page.files).await?,
+                // Without a `data_role`, coordinators need no access to users' data: the caller uses its own.
+                Err(_) if self.broker.is_none() => {}
+                Err(refused) => return Err(refused),
+            }
+        }
+        let bytes = page.encoded_len();
+        weighed(&extensions, page, bytes)
+    }
+
+    pub(super) async fn delete_results(
+        &self,
+        request: Request<DeleteResultsRequest>,
+    ) -> Result<Response<DeleteResultsResponse>, Status> {
+        let (_, extensions, DeleteResultsRequest { job_id }) = request.into_parts();
+        let allow = call_request::Request::AllowDeleteResults(AllowDeleteResultsRequest { job_id });
+        let place = self.place(&extensions, allow).await?;
+        let mut deleted = DeleteResultsResponse::default();
+        if !place.failed.is_empty() {
+            delete_some(&self.member.bucket, &place.failed, &mut deleted).await?;
+        }
+        if let Some(folder) = below_grid(&place) {
+            delete_some(&self.member.bucket, folder, &mut deleted).await?;
+        } else if !place.published.is_empty() {
+            delete_some(&self.owners_place(&place).await?, "", &mut deleted).await?;
+        }
+        self.result_usage.forget(&place.owner);
+        Ok(Response::new(deleted))
+    }
+
+    async fn place(&self, extensions: &Extensions, request: call_request::Request) -> Result<ResultPlace, Status> {
+        match self.unary(extensions, request).await? {
+            call_response::Response::ResultPlace(place) => Ok(place),
+            _ => Err(status::internal("an answer of another kind")),
+        }
+    }
+
+    /// Opens a job's place in a `data_write` prefix. One session of `data_role` serves all jobs of the owner there.
+    async fn owners_place(&self, place: &ResultPlace) -> Result<Bucket, Status> {
+        let of_all_jobs = place.published.trim_end_matches('/').trim_end_matches(|letter| letter != '/');
+        let folders = Folders { owner: place.owner.clone(), ..only(of_all_jobs.to_owned()) };
+        let credentials = match self.broker.clone() {
+            Some(broker) => Some(broker.credentials(&folders).await?),
+            None => None,
+        };
+        self.member.bucket.open_other(&place.published, credentials).await.map_err(store_error)
+    }
+}
+
+/// The folder of a job's results, if it is below the grid's own prefix.
+fn below_grid(place: &ResultPlace) -> Option<&str> {
+    place.published.strip_prefix(&place.grid_prefix).filter(|_| !place.grid_prefix.is_empty())
+}
+
+fn only(url: String) -> Folders {
+    Folders { limited: true, write: vec![url], ..Folders::default() }
+}
+
+/// Adds a download URL to each file that is inside the folder.
+async fn sign(bucket: &Bucket, folder: &str, files: &mut [ResultFile]) -> Result<(), Status> {
+    let (place, root) = (only(bucket.url(folder)), bucket.url(""));
+    for file in files {
+        if let Some(key) = file.url.strip_prefix(&root).filter(|_| place.allow(Use::Read, &file.url)) {
+            file.download_url = bucket.presign_download(key, URL_LIFETIME).await.map_err(store_error)?;
+            // Signing never waits, and a whole page of it would hold up this thread's other calls.
+            tokio::task::yield_now().await;
+        }
+    }
+    Ok(())
+}
+
+async fn delete_some(bucket: &Bucket, folder: &str, deleted: &mut DeleteResultsResponse) -> Result<(), Status> {
+    let (mut objects, next) = bucket.page_below(folder, None).await.map_err(store_error)?;
+    deleted.more |= next.is_some() || objects.len() > MAX_DELETES;
+    objects.truncate(MAX_DELETES);
+    deleted.files += objects.len() as u64;
+    deleted.bytes += objects.iter().map(|object| object.size).sum::<u64>();
+    bucket.delete_below(folder, objects).await.map_err(store_error)
+}
+
+/// The SDK has retried already, so clients must not. The error itself is only logged: it may name the grid's role.
+fn store_error(trouble: BucketError) -> Status {
+    tracing::warn!(%trouble, "can't reach a job's results");
+    let hint = "try again; if it keeps failing, the coordinators' log has the error from S3";
+    status::refused(Code::Internal, ErrorReason::ResultStore, "the coordinator can't reach the results on S3", hint, "")
+}
