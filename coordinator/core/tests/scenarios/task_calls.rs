@@ -87,7 +87,8 @@ fn inputs_of_a_task_are_what_its_submitter_may_read() {
         if worker > 2 {
             harness.connect_worker(worker);
         }
-        let inputs = vec![JobInput { source: "job:{index}/result".to_owned(), path: "result".to_owned() }];
+        let inputs =
+            vec![JobInput { source: "job:{index}/result".to_owned(), path: "result".to_owned(), jobs_back: 0 }];
         let request = sample::submit("", JobSpec { inputs, ..sample::job() });
         let (role, request) = match inside_job {
             None => (Role::Client, request),

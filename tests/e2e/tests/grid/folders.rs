@@ -38,6 +38,7 @@ fn a_job_reaches_the_folders_of_its_owner_by_credentials_of_its_owner() {
             ("AWS_REGION", "us-east-1"),
             ("AWS_ENDPOINT_URL_STS", &sts),
             ("MILLGRID_WORKER_S3_ENDPOINT", &s3.variable("AWS_ENDPOINT_URL_S3")),
+            ("MILLGRID_COORDINATOR_S3_ENDPOINT", &s3.variable("AWS_ENDPOINT_URL_S3")),
             ("MILLGRID_COORDINATOR_DATA_READ", "s3://dev/ref/"),
             ("MILLGRID_COORDINATOR_DATA_WRITE", "s3://dev/home/{owner}/,s3://dev/teams/{queue}/"),
             ("MILLGRID_COORDINATOR_DATA_ROLE", ROLE),
@@ -97,4 +98,10 @@ fn a_job_reaches_the_folders_of_its_owner_by_credentials_of_its_owner() {
         assert_eq!(request["RoleArn"], ROLE);
         assert_eq!(serde_json::from_str::<Value>(&request["Policy"]).unwrap()["Statement"], expected);
     }
+
+    let got = grid.file("got");
+    bob(&["run", "--out", "kept", "--fetch", got.to_str().unwrap(), "--", "sh", "-c", "echo his > kept"]).ok();
+    assert_eq!(std::fs::read_to_string(got.join("kept")).unwrap(), "his\n");
+    assert!(bob(&["job", "outputs", "last"]).ok().stdout.contains(&format!("{his}results/")));
+    bob(&["job", "clean", "last"]).ok().complains(&["deleted 1 file"]);
 }

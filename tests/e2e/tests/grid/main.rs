@@ -61,6 +61,7 @@ mod reclaims;
 mod releases;
 mod requests;
 mod reruns;
+mod result_store;
 mod results;
 mod retries;
 mod reuse;
