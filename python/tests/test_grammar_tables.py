@@ -52,9 +52,9 @@ def retry_rules(text: str) -> Iterator[object]:
 
 
 def output(text: str) -> list[str]:
-    glob, _, prefix = text.partition("=")
-    (one,) = spec(outputs={glob: prefix}).outputs
-    return [one.glob, one.prefix]
+    glob, sign, prefix = text.partition("=")
+    (one,) = spec(outputs={glob: prefix} if sign else [glob]).outputs
+    return [one.glob, "grid" if one.to_grid else one.prefix]
 
 
 def dependencies(text: str) -> Iterator[str]:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -77,6 +79,16 @@ class AsyncJob:
     async def outputs(self, indexes: str | int | range | None = None) -> list[OutputObject]:
         """The objects that the job's tasks have published."""
         return await asyncio.to_thread(self.sync.outputs, indexes)
+
+    async def fetch(
+        self, to: str | os.PathLike[str], indexes: str | int | range | None = None, *, failed: bool = False
+    ) -> list[Path]:
+        """Downloads the job's outputs, or the files that its failed attempts left; see `Job.fetch`."""
+        return await asyncio.to_thread(self.sync.fetch, to, indexes, failed=failed)
+
+    async def clean(self) -> int:
+        """Deletes an ended job's files from the grid's place. Returns their size in bytes."""
+        return await asyncio.to_thread(self.sync.clean)
 
     async def wait(self, timeout: float | None = None) -> AsyncJob:
         """Waits until every task has ended, in whatever state; `timeout` seconds at most.

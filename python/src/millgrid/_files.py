@@ -82,7 +82,7 @@ def _own_name(source: str) -> str:
         return os.path.basename(os.path.abspath(source))
     if source.startswith("https://"):
         source = re.split("[?#]", source)[0]
-    return source.partition("#sha256=")[0].rstrip("/").rpartition("/")[2]
+    return source.removeprefix("job:").partition("#sha256=")[0].rstrip("/").rpartition("/")[2]
 
 
 def _check_source(text: str) -> None:
@@ -92,7 +92,7 @@ def _check_source(text: str) -> None:
         if not re.match(r"s3://[^/]+/", text):
             raise refuse("inputs", f"`{text}` is not `s3://bucket/key`", "a trailing `/` means all below it")
     elif text.startswith("job:"):
-        if not re.match(r"job:\d+(\.(\d+(-\d+(:\d+)?)?|[^/]*\{[A-Za-z_][A-Za-z0-9_.]*\}[^/]*))?/.", text):
+        if not re.match(r"job:\d+(\.(\d+(-\d+(:\d+)?)?|[^/]*\{[A-Za-z_][A-Za-z0-9_.]*\}[^/]*))?/", text):
             raise refuse("inputs", f"`{text}` is not `job:41/PATH` or `job:41.7/PATH`")
     elif text.startswith("https://"):
         if not re.fullmatch(r"https://[^/].*#sha256=([0-9A-Fa-f]{64}|.*\{.+\}.*)", text):

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from itertools import takewhile
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
 
 from ._errors import MillgridError
+from ._files import Inputs, check_inputs
 from ._grammar import refuse
 from ._jobs import Job
 from ._spec import Options, build
@@ -30,6 +32,12 @@ _CONDITIONS = {
 }
 
 
+class _StepOutput(str):
+    """The source `job:0/PATH`, in which the grid puts the number of a job of the same flow."""
+
+    job: FlowJob
+
+
 class FlowJob(Job):
     """A job of a flow. Its number is known once the flow is submitted, at the end of its `with` block."""
 
@@ -51,6 +59,20 @@ class FlowJob(Job):
         if not self._id:
             raise MillgridError("the flow has not been submitted", hint="leave its `with` block first")
         return self._id
+
+    def output(self, path: str = "", index: int | str | None = None) -> str:
+        """A source for the `inputs` of a later job of the flow, which then waits for this one. Pass it unchanged.
+
+        Args:
+            path: One of this job's outputs; by default all of them, of an array with a directory for each index.
+            index: One task of an array, such as `7` or `"{index}"`.
+        """
+        text = f"job:{self._id}{'' if index is None else f'.{index}'}/{path}"
+        if self._id:
+            return text
+        source = _StepOutput(text)
+        source.job = self
+        return source
 
     def __repr__(self) -> str:
         return f"<Job {self._id}>" if self._id else f"<job {self._position} of flow {self._flow.name}>"
@@ -116,11 +138,33 @@ class Flow:
             raise refuse("flow", f"the flow `{self.name}` was submitted already", "begin another")
         if callable(what):
             from ._calls.flows import add_call
+            from ._calls.remote import RemoteFunction
 
-            return add_call(self, what, args, options)
+            steps = self._steps(what.options.get("inputs", {}) if isinstance(what, RemoteFunction) else {})
+            return self._link(add_call(self, what, args, options), steps)
         if args:
             raise refuse("command", "put a program's arguments in its command list", 'e.g. `["echo", "hello"]`')
-        return self._programs(what, cast(Options, options))
+        steps = self._steps(options.get("inputs", {}))
+        return self._link(self._programs(what, cast(Options, options)), steps)
+
+    def _steps(self, inputs: Inputs) -> dict[str, FlowJob]:
+        """The jobs whose outputs are among these inputs, by the input's path."""
+        steps = {path: source.job for path, source in check_inputs(inputs) if isinstance(source, _StepOutput)}
+        for step in steps.values():
+            if not self._is_own(step):
+                raise refuse("inputs", f"{step!r} is not part of this flow", "call `output` after its flow is submitted")
+        return steps
+
+    def _link(self, job: FlowJob, steps: Mapping[str, FlowJob]) -> FlowJob:
+        """Makes the newest job read these steps' outputs, and wait for those that it has no dependency on yet."""
+        edges = self._request.edges
+        awaited = {getattr(edge, "from") for edge in takewhile(lambda edge: edge.to == job._position, reversed(edges))}
+        for position in sorted({step._position for step in steps.values()} - awaited):
+            setattr(edges.add(to=job._position, condition=jobs.DEPENDENCY_CONDITION_SUCCESS), "from", position)
+        for one in self._request.specs[-1].inputs:
+            if one.path in steps:
+                one.jobs_back = job._position - steps[one.path]._position
+        return job
 
     def _programs(self, command: Sequence[str] | str, options: Options) -> FlowJob:
         edges: list[tuple[FlowJob, jobs.DependencyCondition, Sequence[int]]] = []

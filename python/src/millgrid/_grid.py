@@ -219,6 +219,11 @@ class Grid:
         """Raises `Conflict` if a job of this request has a field that the grid doesn't know."""
         self._rules.check(request, lambda: self.call(GET_HISTORY, jobs.GetHistoryRequest(), timeout=timeout).rules_version)
 
+    def require_rules(self, name: str, rules: int) -> None:
+        """Raises `Conflict` if the grid is too old for an option or a method."""
+        hint = "upgrade all coordinators"
+        self._rules.require(name, rules, lambda: self.call(GET_HISTORY, jobs.GetHistoryRequest()).rules_version, hint)
+
     def _renew(self) -> None:
         """Gets the next certificate if it is due. Where that fails, the next try goes to another coordinator."""
         with self._lock:

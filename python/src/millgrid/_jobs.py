@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import contextlib
 import contextvars
+import os
 import queue
 import threading
 import time
 import warnings
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from . import _grammar as grammar
-from . import _logs, _watch
+from . import _logs, _retry, _watch
 from ._errors import JobFailed, MillgridError, WaitTimeout
+from ._fetch import JobFiles, written_files
 from ._notebook import in_notebook, job_html, live
 from ._notice import logger
 from ._plot import Plot
@@ -22,17 +25,19 @@ from ._text import one_line
 from ._views import Event, Explanation, JobInfo, OutputObject, Progress, Task, TaskCounts, Tasks
 from ._wire import (
     CANCEL_JOB,
+    DELETE_RESULTS,
     EXPLAIN_JOB,
     GET_JOB,
     HOLD_JOB,
-    LIST_OUTPUTS,
     LIST_PROGRESS,
     RELEASE_JOB,
     REQUEUE_JOB,
+    RESULTS_RULES,
     RETRY_JOB,
     SET_JOB,
     jobs,
     request_id,
+    results,
 )
 
 if TYPE_CHECKING:
@@ -127,14 +132,30 @@ class Job:
 
     def outputs(self, indexes: str | int | range | None = None) -> list[OutputObject]:
         """The objects that the job's tasks have published. Those of a task with very many are read from S3
-        (`millgrid[s3]`)."""
-        request = jobs.ListOutputsRequest(job_id=self.id, ranges=_selection(indexes))
-        found: list[OutputObject] = []
-        for page in self._client._grid.pages(LIST_OUTPUTS, request):
-            found += [OutputObject(one.index, one.attempt, one.path, one.url, one.size, one.etag) for one in page.objects]
-            for stored in page.stored:
-                found += self._client._storage.manifest(stored)
+        (`millgrid[s3]`), unless they are in the grid's place."""
+        pages = JobFiles(self._client, self._get()).pages(_selection(indexes))
+        found = [OutputObject(one.index, one.attempt, one.path, one.url, one.size, one.etag) for page in pages for one in page]
         return sorted(found, key=lambda one: one.index)
+
+    def fetch(
+        self, to: str | os.PathLike[str], indexes: str | int | range | None = None, *, failed: bool = False
+    ) -> list[Path]:
+        """Downloads the outputs that the job's tasks have published so far, and logs a warning about missing ones.
+
+        Outputs in the grid's place need only your login. Others need `millgrid[s3]` and AWS credentials.
+
+        Args:
+            to: A directory, in which files of the same names are replaced. An array has a directory for each index,
+                and a sweep also `tasks.csv` with their parameters.
+            indexes: `7`, `"0-9,12"` or a range; all by default.
+            failed: The files that failed attempts left instead, each below `attempt-N/`. They are kept for a day.
+        Returns:
+            The paths of the downloaded files.
+        Raises:
+            NotFound: A file has expired or was deleted.
+            StorageError: A download failed.
+        """
+        return JobFiles(self._client, self._get(), failed=failed).fetch(Path(to).expanduser(), _selection(indexes))
 
     # Following the job
 
@@ -176,7 +197,7 @@ class Job:
         if info.nodes:
             count = "" if info.failed_node is None else f" on node {info.failed_node}"
         message = f"job {self.id} ({info.name}) {info.state}: {why}{count}" + (f": {detail}" if detail else "")
-        if note := self._note(info):
+        for note in filter(None, (written_files(self._client, job), self._note(info))):
             message += f"\n{one_line(note)}"
         error = JobFailed(message, hint="" if info.state == "skipped" else f"see `millgrid explain {self.id}`",
                           reason="JOB_FAILED")
@@ -364,8 +385,29 @@ class Job:
         mem: str | None = None,
         gpus: int | None = None,
         scratch: str | None = None,
+        time: Time | None = None,
+        ship: str | os.PathLike[str] | None = None,
+        image: str | None = None,
+        env: Mapping[str, str] | None = None,
+        dependents: bool = False,
     ) -> Job:
-        """New attempts for ended tasks: all, some, or those that failed; with other resources if any are given."""
+        """New attempts for ended tasks: all, some, or those that failed; with other resources if any are given.
+
+        A change makes a new `Revision`, which holds for all attempts that start afterwards.
+
+        Args:
+            time: A new time limit for each attempt.
+            ship: A directory in place of the shipped one. Without it, tasks run the code as it was last shipped.
+            image: Another image.
+            env: Variables to add or replace.
+            dependents: Also retry the skipped tasks of your jobs that depend on this one.
+        Raises:
+            Denied: Only the job's owner may give `ship`, `image` or `env`.
+        """
+        grid = self._client._grid
+        for name, value in {"time": time, "ship": ship, "image": image, "env": env}.items():
+            if value is not None:
+                grid.require_rules(name, RESULTS_RULES)
         request = jobs.RetryJobRequest(
             request_id=request_id(), job_id=self.id, ranges=_selection(indexes), failed_only=failed
         )
@@ -377,8 +419,26 @@ class Job:
             request.resources.gpus = gpus
         if scratch is not None:
             request.resources.scratch_gib = grammar.gib("scratch", scratch)
-        self._client._grid.call(RETRY_JOB, request)
+        if time is not None:
+            request.time_limit.CopyFrom(grammar.duration("time", time))
+        old = self._get().spec
+        if (change := _retry.change(self._client, old, ship, image, env)).ListFields():
+            request.change.CopyFrom(change)
+        retried = grid.call(RETRY_JOB, request)
+        if ship is None and any(archive.path == "." for archive in old.archives):
+            logger.warning("millgrid: job %d runs its project as it was last shipped; `ship=` sends changes", self.id)
+        if dependents:
+            _retry.retry_dependents(grid, retried)
         return self
+
+    def clean(self) -> int:
+        """Deletes an ended job's files from the grid's place, which frees your quota. Returns their size in bytes."""
+        self._client._grid.require_rules("clean", RESULTS_RULES)
+        freed, more = 0, True
+        while more:
+            deleted = self._client._grid.call(DELETE_RESULTS, results.DeleteResultsRequest(job_id=self.id))
+            freed, more = freed + deleted.bytes, deleted.more
+        return freed
 
     def requeue(self, indexes: str | int | range | None = None) -> Job:
         """Stops running tasks, all or some, and queues them again. They save their checkpoints, and use no retry.

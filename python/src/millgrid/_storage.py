@@ -5,8 +5,9 @@ from __future__ import annotations
 import io
 import json
 import os
+import shutil
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, BinaryIO
 
 from ._config import Settings
 from ._errors import NotFound, StorageError
@@ -113,6 +114,17 @@ class Storage:
             return got["ContentLength"], got["Body"]
         except Exception as error:
             raise _failure("read", url, error) from error
+
+    def download(self, url: str, out: BinaryIO) -> str:
+        """Copies an object into a file, and returns its ETag."""
+        bucket, key = _split(url)
+        s3 = self.client()
+        try:
+            got = s3.get_object(Bucket=bucket, Key=key)
+            shutil.copyfileobj(got["Body"], out, 1 << 20)
+        except Exception as error:
+            raise _failure("download", url, error) from error
+        return str(got.get("ETag", ""))
 
     def read(self, url: str) -> bytes:
         """A small object, whole."""

@@ -111,6 +111,33 @@ class FailureGroup(_Html):
 
 
 @dataclass(frozen=True)
+class Revision(_Html):
+    """The settings that a retry can change; `number` is 0 for the job as it was submitted."""
+
+    number: int
+    create_time: datetime.datetime | None
+    cpu_milli: int
+    memory_mib: int
+    gpus: int
+    scratch_gib: int
+    time_limit: datetime.timedelta | None
+    #: BLAKE3 of the shipped directory, in hexadecimal.
+    project_hash: str | None
+    image: str | None
+    #: The variables that any revision changes.
+    env: Mapping[str, str]
+
+    @classmethod
+    def of(cls, one: jobs.Revision) -> Revision:
+        """Converts the protobuf message."""
+        asked = one.resources
+        return cls(
+            one.number, moment(one, "create_time"), asked.cpu_milli, asked.memory_mib, asked.gpus, asked.scratch_gib,
+            one.time_limit.ToTimedelta() or None, one.project_hash.hex() or None, one.image or None, dict(one.env),
+        )  # fmt: skip
+
+
+@dataclass(frozen=True)
 class JobInfo(_Html):
     """A job as it stood when the grid was asked. Times are UTC."""
 
@@ -146,6 +173,8 @@ class JobInfo(_Html):
     #: Attempts that were evicted for other queues, and the CPU time that they lost.
     evictions: int = 0
     lost_cpu_seconds: float = 0.0
+    #: The settings that attempts ran with, oldest first; empty unless a retry has changed them.
+    revisions: tuple[Revision, ...] = ()
 
     @property
     def ended(self) -> bool:
@@ -166,7 +195,7 @@ class JobInfo(_Html):
             job.reason, moment(job, "create_time"), moment(job, "start_time"), moment(job, "end_time"), failures,
             job.cost_nanos / 1e9 if job.HasField("cost_nanos") else None, job.reused_tasks, job.reused_job_id or None,
             job.overwritten_outputs, job.nodes or None, job.failed_node if job.HasField("failed_node") else None,
-            moment(job, "not_before"), job.evictions, job.lost_cpu_seconds,
+            moment(job, "not_before"), job.evictions, job.lost_cpu_seconds, tuple(map(Revision.of, job.revisions)),
         )  # fmt: skip
 
 
@@ -188,6 +217,8 @@ class Attempt(_Html):
     max_memory_mib: int
     #: `sha256:HEX` of the image that the attempt ran in.
     image_digest: str | None = None
+    #: The number of the `Revision` that the attempt ran with.
+    revision: int = 0
 
     @classmethod
     def of(cls, one: jobs.Attempt) -> Attempt:
@@ -195,7 +226,7 @@ class Attempt(_Html):
         return cls(
             one.number, word(jobs.TaskState, one.state), _exit_code(one), one.signal, word(jobs.Cause, one.cause),
             one.detail, one.worker, moment(one, "start_time"), moment(one, "end_time"), one.seconds, one.cpu_seconds,
-            one.max_memory_mib, one.image_digest or None,
+            one.max_memory_mib, one.image_digest or None, one.revision,
         )  # fmt: skip
 
 
@@ -222,6 +253,8 @@ class Task(_Html):
     image_digest: str | None = None
     #: The task's parameters: its row of `sweep` or `each`, or the plain arguments of its call of `map`.
     row: Mapping[str, Any] | str | None = field(default=None, hash=False)
+    #: The number of the `Revision` that the latest attempt ran with.
+    revision: int = 0
 
     @classmethod
     def of(cls, task: jobs.Task) -> Task:
@@ -231,7 +264,7 @@ class Task(_Html):
             word(jobs.Cause, task.cause), task.detail, task.worker, moment(task, "create_time"),
             moment(task, "start_time"), moment(task, "end_time"), task.seconds, task.cpu_seconds, task.max_memory_mib,
             tuple(Attempt.of(one) for one in task.attempts), task.image_digest or None,
-            json.loads(task.row) if task.row else None,
+            json.loads(task.row) if task.row else None, task.revision,
         )  # fmt: skip
 
 

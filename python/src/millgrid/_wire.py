@@ -13,11 +13,16 @@ from ._generated import cluster_pb2 as cluster
 from ._generated import identity_pb2 as identity
 from ._generated import jobs_pb2 as jobs
 from ._generated import queues_pb2 as queues
+from ._generated import results_pb2 as results
 from ._generated import schedules_pb2 as schedules
 from ._generated import status_pb2 as status
 from ._generated import workers_pb2 as workers
 
-__all__ = ["Duration", "Message", "cluster", "identity", "jobs", "queues", "request_id", "schedules", "status", "workers"]
+__all__ = ["Duration", "Message", "cluster", "identity", "jobs", "queues", "request_id", "results", "schedules", "status",
+           "workers"]
+
+#: The version of the rules that has the grid's place for results, and revisions.
+RESULTS_RULES = 9
 
 Req = TypeVar("Req", bound=Message)
 Res = TypeVar("Res", bound=Message)
@@ -49,6 +54,8 @@ GET_JOB = _job("GetJob", jobs.GetJobRequest, jobs.Job)
 LIST_JOBS = _job("ListJobs", jobs.ListJobsRequest, jobs.ListJobsResponse)
 LIST_TASKS = _job("ListTasks", jobs.ListTasksRequest, jobs.ListTasksResponse)
 LIST_OUTPUTS = _job("ListOutputs", jobs.ListOutputsRequest, jobs.ListOutputsResponse)
+LIST_RESULTS = _job("ListResults", results.ListResultsRequest, results.ListResultsResponse)
+DELETE_RESULTS = _job("DeleteResults", results.DeleteResultsRequest, results.DeleteResultsResponse)
 CANCEL_JOB = _job("CancelJob", jobs.CancelJobRequest, jobs.CancelJobResponse)
 RETRY_JOB = _job("RetryJob", jobs.RetryJobRequest, jobs.Job)
 REQUEUE_JOB = _job("RequeueJob", jobs.RequeueJobRequest, jobs.Job)

@@ -1,0 +1,76 @@
+"""The parts of a retry beyond its one call: a new project, image or variables, and the skipped dependents."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from ._errors import Conflict
+from ._files import add_inputs
+from ._grammar import refuse
+from ._notice import logger
+from ._ship.project import Project
+from ._text import one_line
+from ._wire import GET_JOB, LIST_TASKS, RETRY_JOB, jobs, request_id
+
+if TYPE_CHECKING:
+    from ._client import Client
+    from ._grid import Grid
+
+
+def change(
+    client: Client,
+    old: jobs.JobSpec,
+    ship: str | os.PathLike[str] | None,
+    image: str | None,
+    env: Mapping[str, str] | None,
+) -> jobs.JobChange:
+    """Checks the options, and uploads the project."""
+    if image is not None and not (isinstance(image, str) and image):
+        raise refuse("image", f"{image!r} is not the reference of an image", "e.g. `image='python:3.13'`")
+    if not isinstance(env, Mapping | None):
+        raise refuse("env", "a retry takes only a mapping of variables", "for another `Env`, submit a new job")
+    if not isinstance(ship, str | os.PathLike | None):
+        raise refuse("ship", "a retry takes only a directory", "for other modules, submit a new job")
+    changed = jobs.JobChange(image=image, env={str(name): str(value) for name, value in (env or {}).items()})
+    if ship is not None:
+        _add_project(changed, client, old, ship)
+    return changed
+
+
+def _add_project(changed: jobs.JobChange, client: Client, old: jobs.JobSpec, ship: str | os.PathLike[str]) -> None:
+    environment, new = old.python_environment, jobs.JobSpec()
+    uv = old.HasField("python_environment") and not (environment.requirements or environment.conda or environment.pixi)
+    Project.of({"ship": ship, "uv": uv}).add_to(new, client._archives, client._blobs.store, same_python=False)
+    changed.project.CopyFrom(next(archive for archive in new.archives if archive.path == "."))
+    # A file that was sent apart from the project would hide the project's new one.
+    for path in {file.path for file in old.files} & {environment.requirements, environment.conda}:
+        if (file := Path(ship).expanduser() / path).is_file():
+            add_inputs(new, {path: file}, client._blobs.store, client._archives)
+        else:
+            logger.warning("millgrid: `%s` is not part of the project, and stays as it was submitted", one_line(path))
+    changed.files.extend(new.files)
+
+
+def retry_dependents(grid: Grid, retried: jobs.Job) -> None:
+    """Lets the skipped tasks of dependent jobs wait again. Lower ids come first, because the others may need them."""
+    skipped = set(retried.skipped_dependents)
+    while skipped:
+        skipped.remove(job_id := min(skipped))
+        try:
+            skipped.update(_retry_skipped(grid, job_id).skipped_dependents)
+        except Conflict as error:  # It also waits for another job that has failed.
+            logger.warning("millgrid: job %d stays skipped: %s", job_id, error.message)
+
+
+def _retry_skipped(grid: Grid, job_id: int) -> jobs.Job:
+    job = grid.call(GET_JOB, jobs.GetJobRequest(job_id=job_id))
+    if job.tasks.skipped == job.task_count:
+        return grid.call(RETRY_JOB, jobs.RetryJobRequest(request_id=request_id(), job_id=job_id))
+    for page in grid.pages(LIST_TASKS, jobs.ListTasksRequest(job_id=job_id, states=[jobs.TASK_STATE_SKIPPED])):
+        # No ranges would mean all tasks.
+        if ranges := [jobs.IndexRange(first=task.index, last=task.index, step=1) for task in page.tasks]:
+            job = grid.call(RETRY_JOB, jobs.RetryJobRequest(request_id=request_id(), job_id=job_id, ranges=ranges))
+    return job
