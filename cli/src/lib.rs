@@ -89,7 +89,7 @@ enum Verb {
     /// Hold, release, change, remove or export jobs, and fetch their outputs
     #[command(subcommand)]
     Job(job::Verb),
-    /// Run a command or a shell inside a running task
+    /// Run a command or a shell inside a running task, or forward its port
     #[command(subcommand)]
     Task(commands::task::Verb),
     /// Run jobs at the times of a cron expression

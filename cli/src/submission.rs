@@ -2,6 +2,7 @@
 
 mod archive;
 pub mod build;
+pub mod change;
 mod chunks;
 mod directives;
 pub mod image;
@@ -12,6 +13,7 @@ mod nodes;
 pub mod options;
 mod overwrites;
 mod placeholders;
+mod planning;
 mod project;
 mod retrying;
 mod rows;

@@ -1,10 +1,13 @@
 //! Access to submitted jobs: selecting them, following their states and logs, and forwarding input to them.
 
+pub mod advice;
 pub mod deadlock;
 pub mod details;
 pub mod follow;
 pub mod input;
 pub mod live_list;
+pub mod results;
+pub mod status;
 pub mod tail;
 pub mod targets;
 pub mod task_reports;

@@ -4,6 +4,7 @@
 use serde::Serialize;
 
 pub mod access;
+pub mod advice;
 pub mod audit;
 pub mod backup;
 pub mod call_frames;
@@ -28,6 +29,7 @@ pub mod preview;
 pub mod progress;
 pub mod queue;
 pub mod report;
+pub mod revision;
 pub mod rows;
 pub mod schedule;
 pub mod spec;

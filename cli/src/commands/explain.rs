@@ -9,7 +9,7 @@ use crate::{
     failure::Failure,
     grammar::selector::Selector,
     submission::missing_file,
-    tracking::details,
+    tracking::{advice, details},
     view::{explanation::Explanation, output::Format, rows},
 };
 
@@ -47,8 +47,13 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
         if context.output.format() != Format::Json {
             context.output.one(&explanation, &explanation.id(), || explanation.screen())?;
         }
-        if let Some(job) = &job {
-            missing_file::hint(job, &grid, context).await;
+        if let Some(mut job) = job {
+            missing_file::hint(&job, &grid, context).await;
+            if let Some((index, last)) = answer.index.zip(answer.attempts.last()) {
+                let own = v1::FailureGroup { cause: last.cause, count: 1, indexes: vec![index], ..Default::default() };
+                job.failures = Vec::from_iter((answer.state() == v1::TaskState::Failed).then_some(own));
+            }
+            advice::tell(&job, &grid, context).await;
         }
         all.push(explanation);
     }

@@ -1,25 +1,26 @@
 //! `millgrid job`
 
 mod events;
-mod fetch;
+pub mod fetch;
 mod report;
 mod requeue;
 mod set;
 
+use indicatif::HumanBytes;
 use proto::v1::{
-    HoldJobRequest, ListOutputsRequest, OutputObject, ReleaseJobRequest, RemoveJobRequest, StoredManifest,
+    DeleteResultsRequest, HoldJobRequest, ListResultsRequest, ReleaseJobRequest, RemoveJobRequest, ResultFile,
 };
 use serde::Serialize;
 
 use crate::{
-    connection::{
-        context::{self, Context},
-        s3::{Location, Store},
-    },
+    connection::context::{self, Context},
     failure::Failure,
     grammar::selector::Selector,
     submission::job_file::export,
-    tracking::targets::{ACTIVE_STATES, FINAL_STATES, Targets},
+    tracking::{
+        results,
+        targets::{ACTIVE_STATES, FINAL_STATES, Targets},
+    },
     view::{
         self, Column, Row,
         output::{self, Format},
@@ -34,6 +35,8 @@ use crate::{
   millgrid job requeue 42.7           # stop it, save its checkpoint and queue it again
   millgrid job rm -s failed,cancelled -l team=old --yes
   millgrid job fetch 42 --to results
+  millgrid job fetch 42 --failed --to partial
+  millgrid job clean 42               # delete its results from the grid
   millgrid job events 42              # the job's timeline
   millgrid job report 42 --html report.html
   millgrid job set 42 --time 2h       # applies to running tasks too
@@ -47,10 +50,12 @@ pub enum Verb {
     Release(Targets),
     /// Stop running tasks, save their checkpoints and queue them again; this uses no retry
     Requeue(Targets),
-    /// Permanently remove finished jobs; their objects on S3 are kept
+    /// Permanently remove finished jobs; their results in the grid's prefix expire, and other objects on S3 are kept
     Rm(Targets),
     /// Download a job's outputs; an array gets one directory per index
     Fetch(fetch::Args),
+    /// Delete the results of finished jobs from the grid's place, and the files that their failed attempts left
+    Clean(Targets),
     /// List the events of a job and its tasks, oldest first
     Events(events::Args),
     /// Write an HTML report on a job: timeline by worker, failures, resource usage and cost
@@ -90,6 +95,7 @@ pub async fn run(verb: Verb, context: &Context) -> Result<u8, Failure> {
         Verb::Requeue(jobs) => requeue::run(jobs, &grid, context).await,
         Verb::Rm(jobs) => remove(jobs, &grid, context).await,
         Verb::Fetch(args) => fetch::run(args, &grid, context).await,
+        Verb::Clean(jobs) => clean(jobs, &grid, context).await,
         Verb::Events(args) => events::run(args, &grid, context).await,
         Verb::Report(args) => report::run(args, &grid, context).await,
         Verb::Set(args) => set::set(args, &grid, context).await,
@@ -134,6 +140,21 @@ async fn remove(jobs: Targets, grid: &client::Grid, context: &Context) -> Result
     chosen.change(context, remove).await
 }
 
+async fn clean(jobs: Targets, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {
+    whole_jobs(&jobs.selectors, "cleaned")?;
+    context::require_rules(grid, 9, "`job clean`").await?;
+    let clean = async |job_id, _| {
+        let (mut files, mut bytes, mut more) = (0, 0, true);
+        while more {
+            let deleted = grid.jobs().delete_results(DeleteResultsRequest { job_id }).await?;
+            (files, bytes, more) = (files + deleted.files, bytes + deleted.bytes, deleted.more);
+        }
+        context.done(&format!("job {job_id}: deleted {} ({})", view::counted(files, "file"), HumanBytes(bytes)));
+        context::job(grid, job_id).await
+    };
+    jobs.choose("delete the results of", FINAL_STATES, grid, context).await?.change(context, clean).await
+}
+
 fn whole_jobs(selectors: &[Selector], what: &str) -> Result<(), Failure> {
     match selectors.iter().find(|selector| !selector.tasks.is_empty()) {
         None => Ok(()),
@@ -157,8 +178,8 @@ struct Object {
 }
 
 impl Object {
-    fn new(job_id: u64, object: OutputObject) -> Self {
-        let OutputObject { index, attempt, path, url, size, etag } = object;
+    fn new(job_id: u64, file: ResultFile) -> Self {
+        let ResultFile { index, attempt, path, url, size, etag, .. } = file;
         Self { job_id, index, attempt, path, url, size, etag: view::text(etag.trim_matches('"')) }
     }
 }
@@ -183,8 +204,15 @@ async fn outputs(jobs: Jobs, grid: &client::Grid, context: &Context) -> Result<u
     let mut rows = Vec::new();
     for selector in &jobs.selectors {
         let job_id = context::job_id(grid, selector.job).await?;
-        let objects = published(job_id, selector, grid, context).await?;
-        rows.extend(objects.into_iter().map(|object| Object::new(job_id, object)));
+        let mut request = ListResultsRequest { job_id, ranges: selector.tasks.clone(), ..Default::default() };
+        loop {
+            let page = results::page(&request, grid, context).await?;
+            rows.extend(page.files.into_iter().map(|file| Object::new(job_id, file)));
+            if page.next_page_token.is_empty() {
+                break;
+            }
+            request.page_token = page.next_page_token;
+        }
     }
     if rows.is_empty() && matches!(context.output.format(), Format::Table | Format::Wide) {
         context.note("nothing was published");
@@ -192,49 +220,4 @@ async fn outputs(jobs: Jobs, grid: &client::Grid, context: &Context) -> Result<u
     }
     context.output.rows(&rows)?;
     Ok(0)
-}
-
-/// The objects that the selected tasks published.
-async fn published(
-    job_id: u64,
-    selector: &Selector,
-    grid: &client::Grid,
-    context: &Context,
-) -> Result<Vec<OutputObject>, Failure> {
-    let request = ListOutputsRequest { job_id, ranges: selector.tasks.clone(), ..ListOutputsRequest::default() };
-    let (mut objects, stored) = grid.jobs().all_outputs(request).await?;
-    if !stored.is_empty() {
-        let store = context.s3().await;
-        for manifest in &stored {
-            objects.extend(read_manifest(&store, manifest).await?);
-        }
-        // The sort is stable, so the objects of one task keep their order.
-        objects.sort_by_key(|object| object.index);
-    }
-    Ok(objects)
-}
-
-/// The objects of a task that published so many that their list is on S3.
-async fn read_manifest(store: &Store, stored: &StoredManifest) -> Result<Vec<OutputObject>, Failure> {
-    let manifest = read_by_hash(store, &stored.url, &stored.hash).await?;
-    let etags = match stored.etags_url.is_empty() {
-        true => None,
-        false => Some(read_by_hash(store, &stored.etags_url, &stored.etags_hash).await?),
-    };
-    proto::outputs::objects(stored, &manifest, etags.as_deref()).map_err(|error| {
-        Failure::local(format!("{} is not a valid manifest: {error}", stored.url))
-            .hint("`millgrid retry JOB` writes the outputs again")
-    })
-}
-
-async fn read_by_hash(store: &Store, url: &str, hash: &[u8]) -> Result<Vec<u8>, Failure> {
-    let Some(location) = Location::parse(url)? else {
-        return Err(Failure::local(format!("`{url}` is not on S3")));
-    };
-    let content = store.read(&location).await?;
-    if blake3::hash(&content).as_bytes() != hash {
-        return Err(Failure::local(format!("{url} is damaged: its content doesn't match its hash"))
-            .hint("`millgrid retry JOB` writes the outputs again"));
-    }
-    Ok(content)
 }

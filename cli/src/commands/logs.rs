@@ -64,6 +64,7 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
         stream,
         attempt: args.attempt.unwrap_or_default(),
         all_to_stderr: false,
+        status: None,
         quiet: context.globals.quiet,
         grep: args.grep.clone(),
         since: args.since.and_then(|since| jiff::Timestamp::now().checked_sub(since).ok()),

@@ -1,15 +1,27 @@
 //! `millgrid retry`
 
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
-use proto::v1::{IndexRange, Job, JobState, ListTasksRequest, Resources, RetryJobRequest, TaskState};
+use proto::v1::{IndexRange, Job, JobChange, JobState, ListTasksRequest, Resources, RetryJobRequest, TaskState};
 
 use crate::{
     connection::context::{self, Context},
     failure::Failure,
-    grammar::resources,
+    grammar::{
+        duration,
+        pairs::{self, Variable},
+        resources,
+    },
+    submission::{
+        change::{self, NewProject},
+        image,
+    },
     tracking::targets::Targets,
-    view::counted,
+    view::{counted, output, some},
 };
 
 /// Arguments of retry.
@@ -17,6 +29,8 @@ use crate::{
 #[command(before_help = "Examples:
   millgrid retry 42 --failed          # run the failed tasks again
   millgrid retry 42.7 --mem 16G
+  millgrid retry 42 --failed --ship . # with the code as it is now
+  millgrid retry 42 --failed --time 2h --env DEBUG=1 --dependents
   millgrid retry -l team=ml --failed --yes")]
 pub struct Args {
     #[command(flatten)]
@@ -27,6 +41,9 @@ pub struct Args {
     /// Only tasks that were skipped; they wait for their dependencies again
     #[arg(long, conflicts_with = "failed")]
     skipped: bool,
+    /// Also retry the skipped tasks of all jobs that depend on these, with their own settings
+    #[arg(long)]
+    dependents: bool,
     /// New number of CPUs per task
     #[arg(long, value_parser = resources::cpu_milli, value_name = "N", allow_hyphen_values = true)]
     cpus: Option<u64>,
@@ -39,6 +56,18 @@ pub struct Args {
     /// New amount of scratch space per task
     #[arg(long, value_parser = resources::gib, value_name = "SIZE", allow_hyphen_values = true)]
     scratch: Option<u64>,
+    /// New time limit for each attempt, e.g. 2h
+    #[arg(long, value_parser = duration::parse, value_name = "TIME", allow_hyphen_values = true)]
+    time: Option<Duration>,
+    /// Replace the job's project, and the requirements or conda file in it, with this directory (owner only)
+    #[arg(long, value_name = "DIR")]
+    ship: Option<PathBuf>,
+    /// New image to run in (owner only)
+    #[arg(long, value_parser = |text: &str| image::reference(text, Path::new(".")), value_name = "IMAGE")]
+    image: Option<String>,
+    /// Set an environment variable, or copy NAME from your environment; may be repeated (owner only)
+    #[arg(long, value_parser = pairs::variable, value_name = "NAME[=VALUE]")]
+    env: Vec<Variable>,
 }
 
 /// Gives ended tasks new attempts.
@@ -56,16 +85,54 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     // A skipped job can be retried only after what it depends on, which has a lower number.
     chosen.jobs.sort_by_key(|(id, _)| *id);
     let mut skipped = BTreeSet::new();
+    let mut project = args.ship.as_deref().map(NewProject::new);
     let retry = async |job_id, ranges| {
-        let request =
-            RetryJobRequest { request_id: String::new(), job_id, ranges, failed_only: args.failed, resources };
+        let before = context::job(&grid, job_id).await?;
+        let spec = before.spec.clone().unwrap_or_default();
+        let mut change =
+            JobChange { image: args.image.clone().unwrap_or_default(), ..change::variables(args.env.clone(), &spec)? };
+        if let Some(project) = &mut project {
+            project.add_to(&mut change, &spec, &grid, context).await?;
+        }
+        let request = RetryJobRequest {
+            request_id: String::new(),
+            job_id,
+            ranges,
+            failed_only: args.failed,
+            resources,
+            time_limit: args.time.map(duration::proto_duration),
+            change: some(change),
+        };
         let job = if args.skipped { retry_skipped(request, &grid).await? } else { grid.jobs().retry(request).await? };
         context.done(&summary(&job));
+        if project.is_none() {
+            note_project(&before, context);
+        }
         skipped.remove(&job_id);
         skipped.extend(job.skipped_dependents.iter().copied());
         Ok(job)
     };
-    let code = chosen.change(context, retry).await?;
+    let mut code = chosen.change(context, retry).await?;
+    if args.time.is_none() {
+        context.note_timeout(Duration::ZERO);
+    }
+    while args.dependents
+        && let Some(job_id) = skipped.pop_first()
+    {
+        match retry_skipped(RetryJobRequest { job_id, ..RetryJobRequest::default() }, &grid).await {
+            Ok(job) => {
+                context.done(&summary(&job));
+                note_project(&context::job(&grid, job_id).await?, context);
+                skipped.extend(job.skipped_dependents);
+            }
+            // It may also wait for another job that has failed.
+            Err(failure) if failure.is_refusal() => {
+                failure.report(output::is_json(context.output.asked()), "millgrid retry");
+                code = code.max(failure.exit_code());
+            }
+            Err(failure) => return Err(failure),
+        }
+    }
     if !skipped.is_empty() {
         let numbers: Vec<String> = skipped.iter().map(u64::to_string).collect();
         let (jobs, numbers) = (counted(numbers.len() as u64, "dependent job"), numbers.join(" "));
@@ -73,6 +140,16 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
         context.note(&format!("  millgrid retry {numbers} --skipped"));
     }
     Ok(code)
+}
+
+/// Says that a retry doesn't see the changes to the project on this machine.
+fn note_project(job: &Job, context: &Context) {
+    if job.spec.as_ref().is_none_or(|spec| spec.project().is_none()) {
+        return;
+    }
+    let replaced = job.revisions.windows(2).rfind(|pair| pair[0].project_hash != pair[1].project_hash);
+    let when = replaced.map_or("first submitted".to_owned(), |pair| format!("sent for revision {}", pair[1].number));
+    context.note(&format!("job {} runs its project as {when}; `--ship DIR` sends your changes", job.id));
 }
 
 /// A summary of the tasks that will run, and of the unfinished tasks that won't.
@@ -84,7 +161,7 @@ fn summary(job: &Job) -> String {
 }
 
 /// Retries the skipped ones among the tasks of a request, page by page.
-async fn retry_skipped(request: RetryJobRequest, grid: &client::Grid) -> Result<Job, Failure> {
+async fn retry_skipped(mut request: RetryJobRequest, grid: &client::Grid) -> Result<Job, Failure> {
     let job_id = request.job_id;
     let job = context::job(grid, job_id).await?;
     if job.tasks.unwrap_or_default().skipped == job.task_count {
@@ -100,6 +177,8 @@ async fn retry_skipped(request: RetryJobRequest, grid: &client::Grid) -> Result<
         // No ranges would mean all tasks.
         if !ranges.is_empty() {
             retried = Some(grid.jobs().retry(RetryJobRequest { ranges, ..request.clone() }).await?);
+            // The new settings are the job's now; repeating them would add revisions.
+            request = RetryJobRequest { job_id, ..RetryJobRequest::default() };
         }
         if page.next_page_token.is_empty() {
             let hint = format!("see its tasks with `millgrid show {job_id} --tasks`");

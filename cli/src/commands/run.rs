@@ -1,14 +1,21 @@
 //! `millgrid run`
 
-use clap::builder::FalseyValueParser;
+use std::path::PathBuf;
 
-use super::submit;
+use clap::builder::FalseyValueParser;
+use proto::v1::Job;
+
+use super::{
+    job::fetch,
+    submit,
+    task::forward::{self, Listener, Ports},
+};
 use crate::{
     connection::context::Context,
     failure::Failure,
     submission::{
         build::{self, Positionals, PreparedJob},
-        image, missing_file,
+        image,
         options::Options,
         send,
     },
@@ -25,6 +32,7 @@ use crate::{
   millgrid run -- uname -a
   millgrid run --cpus 4 --mem 8G -- ./solve
   millgrid run -- sort < names.txt
+  millgrid run --out '*.txt' --fetch results -- sh -c 'date > now.txt'
   millgrid run --array 0-9 -- echo {index}"
 )]
 pub struct Args {
@@ -36,6 +44,12 @@ pub struct Args {
     /// Idempotency key: submitting again with the same ID returns the same job
     #[arg(long, value_name = "ID", help_heading = "Job")]
     request_id: Option<String>,
+    /// Download the job's outputs into this directory when it ends
+    #[arg(long, value_name = "DIR", help_heading = "Inputs and outputs")]
+    fetch: Option<PathBuf>,
+    /// Make a port of the task available on this machine, e.g. for Jupyter; may be repeated
+    #[arg(long, value_name = "[LOCAL:]PORT", help_heading = "Job")]
+    forward: Vec<Ports>,
     /// Script to upload and run (- is stdin), and its arguments
     #[arg(value_name = "SCRIPT", help_heading = "Job")]
     script: Vec<String>,
@@ -58,16 +72,35 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     if context.config.dev && spec.chdir.is_empty() && !staged && built.sources.is_empty() && spec.image.is_none() {
         spec.chdir = current_directory()?;
     }
-    mirror(built, args.request_id, !reads_stdin && !args.no_stdin, context).await
+    if !args.forward.is_empty() && spec.array.is_some() {
+        return Err(Failure::usage("forward", "an array has several tasks")
+            .hint("submit it, and choose one with `millgrid task forward JOB.INDEX PORT`"));
+    }
+    fetch::check(args.fetch.as_deref(), std::slice::from_ref(&built))?;
+    let ports =
+        Vec::from_iter(args.forward.iter().map(|ports| if context.config.dev { ports.beside_task() } else { *ports }));
+    let (job, code) = attend(built, args.request_id, !reads_stdin && !args.no_stdin, &ports, context).await?;
+    fetch::at_end(args.fetch.as_deref(), &job, code, context).await
 }
 
 /// Submits a job, mirrors it, and exits as it does. With `takes_input` it reads what this process is given to read.
 pub async fn mirror(
-    mut built: PreparedJob,
+    built: PreparedJob,
     request_id: Option<String>,
     takes_input: bool,
     context: &Context,
 ) -> Result<u8, Failure> {
+    Ok(attend(built, request_id, takes_input, &[], context).await?.1)
+}
+
+/// Like [`mirror`], and forwards ports meanwhile. Returns the ended job and the exit code.
+async fn attend(
+    mut built: PreparedJob,
+    request_id: Option<String>,
+    takes_input: bool,
+    ports: &[Ports],
+    context: &Context,
+) -> Result<(Job, u8), Failure> {
     // Arrays and multi-node jobs get no standard input: each task would need all of it.
     let takes_input = takes_input && built.spec.array.is_none() && built.spec.nodes == 0 && input::is_pipe_or_file();
     if takes_input && built.spec.reuse {
@@ -76,6 +109,7 @@ pub async fn mirror(
     let takes_input = takes_input && !built.spec.reuse;
     built.spec.takes_input = takes_input;
     let grid = context.patient_grid()?;
+    let listeners = Listener::bind_all(ports, &grid).await?;
     let has_image = built.spec.image.is_some();
     let job = send::send(built, request_id, &grid, context).await?;
     if has_image {
@@ -91,7 +125,13 @@ pub async fn mirror(
     if let Some(time) = moment(job.not_before) {
         context.note(&format!("job {} waits until {}", job.id, local(Some(time))));
     }
-    let ended = submit::follow_to_end(&job, &grid, context).await;
+    for listener in &listeners {
+        context.note(&format!("forwarding {} to port {} of the task", listener.url(), listener.port));
+    }
+    let ended = tokio::select! {
+        ended = submit::follow_to_end(&job, &grid, context) => ended,
+        never = forward::serve(&listeners, job.id, Some(0), &grid, context) => match never {},
+    };
     if let Some(forwarding) = forwarding {
         forwarding.finish(ended.is_ok()).await;
     }
@@ -104,9 +144,8 @@ pub async fn mirror(
         )),
         other => other,
     })?;
-    let code = submit::finish(&ended, context)?;
-    missing_file::hint(&ended, &grid, context).await;
-    Ok(code)
+    let code = submit::finish(&ended, &grid, context).await?;
+    Ok((ended, code))
 }
 
 /// Tasks of a grid on this machine see the caller's files.

@@ -8,9 +8,9 @@ use crate::{
     grammar::selector::Selector,
     tracking::{details, task_reports},
     view::{
-        self,
+        self, Row,
         job::Job,
-        output::{self, Format, PagedList},
+        output::{self, Format, PagedList, ParameterTable},
         task::Task,
     },
 };
@@ -50,6 +50,7 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
     let by_line = matches!(format, Format::Jsonl | Format::Csv | Format::Id);
     let mut part = PagedList::new(context.output);
     let mut found = Vec::new();
+    let mut requests = Vec::new();
     for selector in &args.selectors {
         let id = context::job_id(&grid, selector.job).await?;
         let request = ListTasksRequest {
@@ -59,16 +60,27 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
             rows: true,
             ..ListTasksRequest::default()
         };
+        requests.push(request);
+    }
+    let lists_only_tasks = with_tasks || args.selectors.iter().all(|selector| !selector.tasks.is_empty());
+    let mut csv = match format == Format::Csv && lists_only_tasks {
+        true => Some(ParameterTable::new(Task::CSV, &requests, context.output.on_terminal(), &grid).await?),
+        false => None,
+    };
+    for (selector, request) in args.selectors.iter().zip(requests) {
         if by_line && (with_tasks || !selector.tasks.is_empty()) {
             let mut failed = Ok(());
             let pages = grid.jobs().each_page_of_tasks(request, |tasks| {
-                failed = part.add(&views(&tasks, args.attempts));
+                failed = match &mut csv {
+                    Some(csv) => csv.add(std::io::stdout().lock(), &tasks, |task| Task::new(task, false)),
+                    None => part.add(&views(&tasks, args.attempts)),
+                };
                 failed.is_ok()
             });
             pages.await?;
             failed?;
         } else if selector.tasks.is_empty() {
-            let mut job = context::job(&grid, id).await?;
+            let mut job = context::job(&grid, request.job_id).await?;
             task_reports::fill(&grid, std::slice::from_mut(&mut job)).await;
             let most = if format == Format::Json { usize::MAX } else { TABLE_ROWS };
             let tasks = if with_tasks { tasks(&grid, request, most).await? } else { Vec::new() };
@@ -157,6 +169,10 @@ async fn screens(args: &Args, found: &[SelectorMatch], grid: &client::Grid, cont
                     context.output.one(&Task::new(only, false), "", || view::task::screen(only))?;
                     if let Some(words) = task_reports::of_task(grid, only).await {
                         output::line(&format!("  progress  {words}"))?;
+                    }
+                    if only.state() == v1::TaskState::Running {
+                        let usage = task_reports::usage(grid, only.job_id, Some(only.index)).await;
+                        output::lines(view::usage::live(&usage).map(|words| format!("  using     {words}")))?;
                     }
                     if args.attempts {
                         output::line("")?;

@@ -3,18 +3,21 @@
 mod flow;
 mod plan;
 
+use std::{path::PathBuf, time::Duration};
+
 use clap::builder::FalseyValueParser;
 use proto::v1::Job;
 
-use super::wait;
+use super::{job::fetch, wait};
 use crate::{
     connection::context::{self, Context},
     failure::Failure,
     submission::{image, missing_file, send, stdin, workload::Workload},
     terminal::{progress::Progress, tell},
     tracking::{
-        deadlock,
+        advice, deadlock,
         follow::{self, Selection},
+        status,
     },
     view::{
         self,
@@ -24,6 +27,8 @@ use crate::{
     },
 };
 
+/// A `--timeout` of this length, on a submit that doesn't wait, was probably meant for the tasks.
+const SUSPICIOUS_TIMEOUT: Duration = Duration::from_secs(600);
 const STDIN_WARNING: &str = "`submit` doesn't pass stdin to the job: give it a file with `--in`, or use `millgrid run`";
 
 /// Arguments of submit.
@@ -33,7 +38,7 @@ const STDIN_WARNING: &str = "`submit` doesn't pass stdin to the job: give it a f
     override_usage = "millgrid submit [OPTIONS] -- COMMAND...\n       millgrid submit [OPTIONS] SCRIPT|- [ARGUMENTS]...\n       millgrid submit [OPTIONS] -f JOB.toml [--set NAME=VALUE]...",
     before_help = "Examples:
   millgrid submit -- python train.py --lr 0.1
-  millgrid submit --ship . --uv -- python train.py
+  millgrid submit --ship . --uv --out results/ -- python train.py
   millgrid submit --cpus 4 --mem 8G --time 1h --retries 3 script.sh
   millgrid submit --array 0-999%50 -- ./sim --seed {index}
   millgrid submit --each-line urls.txt -- ./get {line}
@@ -62,11 +67,19 @@ pub struct Args {
     /// Like --wait, and print the tasks' output
     #[arg(long, env = "MILLGRID_SUBMIT_FOLLOW", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue, help_heading = "Job")]
     follow: bool,
+    /// Like --wait, and then download the outputs into this directory; each of several jobs gets DIR/ID
+    #[arg(long, value_name = "DIR", help_heading = "Inputs and outputs")]
+    fetch: Option<PathBuf>,
 }
 
 /// Submits, and waits if asked to.
-pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
+pub async fn run(mut args: Args, context: &Context) -> Result<u8, Failure> {
     let mut jobs = args.workload.clone().build(context).await?;
+    fetch::check(args.fetch.as_deref(), &jobs.jobs)?;
+    args.wait |= args.fetch.is_some();
+    if !args.wait && !args.follow && jobs.jobs.iter().all(|job| job.spec.time_limit.is_none()) {
+        context.note_timeout(SUSPICIOUS_TIMEOUT);
+    }
     if let Some(file) = args.workload.given.file.clone() {
         return flow::run(&file, jobs, args, context).await;
     }
@@ -76,7 +89,7 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     }
     let built = jobs.jobs.remove(0);
     let has_image = built.spec.image.is_some();
-    let job = send::send(built, args.request_id, &grid, context).await?;
+    let job = send::send(built, args.request_id.take(), &grid, context).await?;
     if has_image {
         image::note_unable_workers(job.id, &grid, context).await;
     }
@@ -87,21 +100,21 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     if !args.workload.reads_stdin() && stdin::is_given() {
         context.note(STDIN_WARNING);
     }
-    settle(&job, args.wait, args.follow, context, &grid).await
+    settle(&job, &args, context, &grid).await
 }
 
 /// Says what was submitted, and waits for its end if asked to.
-async fn settle(job: &Job, waits: bool, follows: bool, context: &Context, grid: &client::Grid) -> Result<u8, Failure> {
-    if !waits && !follows {
+async fn settle(job: &Job, args: &Args, context: &Context, grid: &client::Grid) -> Result<u8, Failure> {
+    if !args.wait && !args.follow {
         announce(job, context)?;
         return Ok(0);
     }
     match context.output.asked() {
         Some(Format::Json | Format::Jsonl | Format::Csv) => {}
-        _ if follows => context.note(&format!("job {}", job.id)),
+        _ if args.follow => context.note(&format!("job {}", job.id)),
         _ => announce(job, context)?,
     }
-    let ended = if follows {
+    let ended = if args.follow {
         follow_to_end(job, grid, context).await?
     } else {
         let mut progress = Progress::new(!context.globals.quiet);
@@ -110,9 +123,8 @@ async fn settle(job: &Job, waits: bool, follows: bool, context: &Context, grid: 
             never = crate::tracking::task_reports::tell(grid, std::slice::from_ref(&job.id), context) => match never {},
         }
     };
-    let code = finish(&ended, context)?;
-    missing_file::hint(&ended, grid, context).await;
-    Ok(code)
+    let code = finish(&ended, grid, context).await?;
+    fetch::at_end(args.fetch.as_deref(), &ended, code, context).await
 }
 
 /// The job's number alone where programs read; for people what to do next.
@@ -135,7 +147,7 @@ fn announce(job: &Job, context: &Context) -> Result<(), Failure> {
 }
 
 /// Shows an ended job to programs that asked for it, says to people why it failed, and exits as it does.
-pub fn finish(job: &Job, context: &Context) -> Result<u8, Failure> {
+pub async fn finish(job: &Job, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {
     let outcome = Outcome::of_job(job);
     wait::warn_of_overwrites(job, context);
     match context.output.asked() {
@@ -150,22 +162,31 @@ pub fn finish(job: &Job, context: &Context) -> Result<u8, Failure> {
             }
         }
     }
+    missing_file::hint(job, grid, context).await;
+    advice::tell(job, grid, context).await;
     Ok(outcome.exit_code())
 }
 
 /// Prints a job's output while it runs, and returns the job as it has ended.
 pub async fn follow_to_end(job: &Job, grid: &client::Grid, context: &Context) -> Result<Job, Failure> {
+    let line = status::line();
     let selection = Selection {
+        status: Some(line.clone()),
         // With a format asked for, stdout is for the job's own record.
         all_to_stderr: context.output.asked().is_some(),
         quiet: context.globals.quiet,
         ..Selection::default()
     };
-    interruptible(job, grid, context, async {
-        let ended = follow::job(grid, job, &selection).await?;
+    let ended = interruptible(job, grid, context, async {
+        let ended = tokio::select! {
+            ended = follow::job(grid, job, &selection) => ended?,
+            never = status::tell(&line, job.id, grid, context) => match never {},
+        };
         context::job(grid, ended.id).await
     })
-    .await
+    .await;
+    status::finish(&line);
+    ended
 }
 
 /// Waits for the end; Ctrl-C ends the waiting alone.

@@ -1,5 +1,6 @@
 //! `millgrid task exec`: a command or a shell beside a running task.
 
+pub mod forward;
 pub mod rsh;
 
 use std::{
@@ -45,6 +46,8 @@ const SHELL: [&str; 3] = ["sh", "-c", "command -v bash > /dev/null && exec bash;
 pub enum Verb {
     /// Run a command with a running task's user, sandbox, limits, environment and directory, and exit with its exit code
     Exec(Exec),
+    /// Make a port on which a running task listens available on this machine, and print the local address
+    Forward(forward::Args),
 }
 
 #[derive(Debug, Clone, clap::Args)]
@@ -65,17 +68,27 @@ pub struct Exec {
     command: Vec<OsString>,
 }
 
-/// Runs the command; its exit code.
-pub async fn run(Verb::Exec(args): Verb, context: &Context) -> Result<u8, Failure> {
-    let index = args.task.single();
-    if index.is_none() && !args.task.tasks.is_empty() {
-        return Err(Failure::usage("", format!("`{}` names several tasks", args.task)).hint("select one, e.g. `42.7`"));
+/// Runs a verb; its exit code.
+pub async fn run(verb: Verb, context: &Context) -> Result<u8, Failure> {
+    match verb {
+        Verb::Exec(args) => exec(args, context).await,
+        Verb::Forward(args) => forward::run(args, context).await,
     }
-    let grid = context.grid()?;
+}
+
+/// The index of the selected task; `None` for a job.
+fn one_task(selector: &Selector) -> Result<Option<u64>, Failure> {
+    if selector.single().is_none() && !selector.tasks.is_empty() {
+        return Err(Failure::usage("", format!("`{selector}` names several tasks")).hint("select one, e.g. `42.7`"));
+    }
+    Ok(selector.single())
+}
+
+async fn exec(args: Exec, context: &Context) -> Result<u8, Failure> {
+    let (index, grid) = (one_task(&args.task)?, context.grid()?);
     let job_id = context::job_id(&grid, args.task.job).await?;
-    let request = ExecTaskRequest { job_id, index, attempt: 0, exec_id: client::request_id(), step: None };
     let has_terminal = args.tty || (!args.no_tty && io::stdin().is_terminal() && io::stdout().is_terminal());
-    let mut remote = RemoteCommand { grid, request, has_terminal };
+    let mut remote = RemoteCommand { has_terminal, ..RemoteCommand::new(grid, job_id, index) };
     let command = if args.command.is_empty() { SHELL.map(OsString::from).into() } else { args.command };
     let mut signals = Signals::new(&[libc::SIGHUP, libc::SIGINT, libc::SIGTERM]).map_err(local)?;
     let ended = tokio::select! {
@@ -95,6 +108,11 @@ struct RemoteCommand {
 }
 
 impl RemoteCommand {
+    fn new(grid: client::Grid, job_id: u64, index: Option<u64>) -> Self {
+        let request = ExecTaskRequest { job_id, index, attempt: 0, exec_id: client::request_id(), step: None };
+        Self { grid, request, has_terminal: false }
+    }
+
     async fn run(&mut self, command: Vec<OsString>) -> Result<ExecExit, Failure> {
         self.start(command, false).await?;
         let _raw = (self.has_terminal && io::stdin().is_terminal()).then(RawMode::enter).transpose().map_err(local)?;
@@ -107,7 +125,12 @@ impl RemoteCommand {
             terminal: self.has_terminal.then(size),
             term: std::env::var("TERM").ok().filter(|_| self.has_terminal).unwrap_or_default(),
             from_node,
+            forward_port: 0,
         };
+        self.begin(start).await
+    }
+
+    async fn begin(&mut self, start: ExecStart) -> Result<(), Failure> {
         self.request.attempt = self.step(Some(Step::Start(start))).await?.attempt;
         Ok(())
     }
@@ -122,17 +145,22 @@ impl RemoteCommand {
     }
 
     /// Kills the command if it still runs; its exit code.
-    async fn close(mut self, ended: Result<ExecExit, Failure>, context: &Context) -> Result<u8, Failure> {
+    async fn close(self, ended: Result<ExecExit, Failure>, context: &Context) -> Result<u8, Failure> {
         if !matches!(&ended, Err(Failure::Grid(error)) if error.code() == tonic::Code::PermissionDenied) {
-            self.grid = self.grid.until(Instant::now() + CLOSE_TIMEOUT);
-            // If this fails, the worker kills the command after its caller's silence.
-            let _ = self.step(Some(Step::Close(ExecClose {}))).await;
+            self.forget().await;
         }
         let ExecExit { code, detail } = ended?;
         if !detail.is_empty() {
             context.note(&detail);
         }
         Ok(u8::try_from(code).unwrap_or(u8::MAX))
+    }
+
+    /// Ends the session on the worker.
+    async fn forget(mut self) {
+        self.grid = self.grid.until(Instant::now() + CLOSE_TIMEOUT);
+        // If this fails, the worker kills the command after its caller's silence.
+        let _ = self.step(Some(Step::Close(ExecClose {}))).await;
     }
 
     async fn step(&self, step: Option<Step>) -> Result<ExecTaskResponse, Failure> {
@@ -167,14 +195,19 @@ impl RemoteCommand {
     }
 
     async fn copy_input(&self) -> Result<(), Failure> {
+        let read = || {
+            let mut piece = vec![0; EXEC_PIECE_BYTES];
+            io::stdin().read(&mut piece).map(|length| Bytes::from(piece).slice(..length))
+        };
+        self.feed(async || spawn_blocking(read).await.map_err(io::Error::from).flatten().map_err(local)).await
+    }
+
+    /// Sends the pieces that `read` returns, up to an empty one.
+    async fn feed(&self, mut read: impl AsyncFnMut() -> Result<Bytes, Failure>) -> Result<(), Failure> {
         let mut rest = Bytes::new();
         for number in 1.. {
             if rest.is_empty() {
-                let read = spawn_blocking(|| {
-                    let mut piece = vec![0; EXEC_PIECE_BYTES];
-                    io::stdin().read(&mut piece).map(|length| Bytes::from(piece).slice(..length))
-                });
-                rest = read.await.map_err(io::Error::from).flatten().map_err(local)?;
+                rest = read().await?;
             }
             match self.step(Some(Step::Write(ExecWrite { number, data: rest.clone() }))).await?.written {
                 0 => break,

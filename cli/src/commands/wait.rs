@@ -12,7 +12,7 @@ use crate::{
         words::Word,
     },
     terminal::{progress::Progress, signals::Signals},
-    tracking::{deadlock, task_reports},
+    tracking::{advice, deadlock, task_reports},
     view::{
         self,
         outcome::{self, Outcome},
@@ -22,6 +22,8 @@ use crate::{
 
 /// Jobs that one watch may name.
 pub const MAX_JOBS: usize = proto::limits::WATCHED_JOBS;
+/// The failed jobs that get advice.
+const ADVISED_JOBS: usize = 10;
 
 /// Arguments of wait.
 #[derive(Debug, Clone, clap::Args)]
@@ -88,6 +90,9 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
         never = deadlock::tell(&grid, &ids, context) => match never {},
     }
     show(&awaited, &newest, args.any, context)?;
+    for job in newest.values().filter(|job| !job.failures.is_empty() && outcome::job_ended(job)).take(ADVISED_JOBS) {
+        advice::tell(job, &grid, context).await;
+    }
     if args.any_outcome {
         return Ok(0);
     }

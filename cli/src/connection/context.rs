@@ -7,7 +7,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use proto::v1::{GetJobRequest, JobSpec, ListOutputsRequest};
+use proto::{
+    ErrorReason,
+    v1::{GetHistoryRequest, GetJobRequest, JobSpec, ListOutputsRequest},
+};
 use tokio::time::Instant;
 
 use crate::{
@@ -119,6 +122,13 @@ impl Context {
         crate::terminal::note(self.globals.quiet, text);
     }
 
+    /// Says what `--timeout` means, if the command line has one of at least `suspicious`.
+    pub fn note_timeout(&self, suspicious: Duration) {
+        if self.globals.flags.iter().any(|flag| flag == "timeout") && self.globals.timeout >= Some(suspicious) {
+            self.done("`--timeout` limits only this command; the time limit of tasks is `--time`");
+        }
+    }
+
     /// Tells people what was done. A caller that asked for a format gets [`Formatter::changed`] instead.
     pub fn done(&self, text: &str) {
         if self.output.asked().is_none() {
@@ -159,4 +169,15 @@ pub async fn readable_spec(grid: &client::Grid, id: u64) -> Result<JobSpec, Fail
 /// A job by its number.
 pub async fn job(grid: &client::Grid, id: u64) -> Result<proto::v1::Job, Failure> {
     Ok(grid.jobs().get(GetJobRequest { job_id: id, last: false }).await?)
+}
+
+/// Refuses a feature that a coordinator of an older release would drop or not know.
+pub async fn require_rules(grid: &client::Grid, needed: u32, feature: &str) -> Result<(), Failure> {
+    let followed = grid.jobs().history(GetHistoryRequest {}).await?.rules_version;
+    if followed >= needed {
+        return Ok(());
+    }
+    let message = format!("the grid follows rules {followed}, and {feature} needs {needed}");
+    Err(Failure::new(tonic::Code::FailedPrecondition, ErrorReason::RulesTooOld, message)
+        .hint("upgrade all coordinators"))
 }

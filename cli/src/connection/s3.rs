@@ -179,18 +179,11 @@ impl Store {
     /// all.
     pub async fn get(&self, from: &Location, file: &Path) -> Result<Option<String>, Failure> {
         let mut got = self.open(from).await?;
-        let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let unwritable = |error: &std::io::Error| Failure::file("write", file, error);
-        std::fs::create_dir_all(folder).map_err(|error| unwritable(&error))?;
-        // A temporary file is its owner's alone; what is copied is as readable as any new file.
-        let as_new =
-            std::fs::Permissions::from_mode(if objects::is_executable(got.metadata()) { 0o777 } else { 0o666 });
-        let partial = tempfile::Builder::new().permissions(as_new).tempfile_in(folder);
-        let mut partial = partial.map_err(|error| unwritable(&error))?;
+        let mut partial = PartialFile::create(file, objects::is_executable(got.metadata()))?;
         while let Some(piece) = got.body.try_next().await.map_err(|error| broken_off(from, &error))? {
-            partial.write_all(&piece).map_err(|error| unwritable(&error))?;
+            partial.append(&piece)?;
         }
-        partial.persist(file).map_err(|error| unwritable(&error.error))?;
+        partial.finish()?;
         Ok(got.e_tag)
     }
 
@@ -230,6 +223,34 @@ impl Store {
                 return Ok(objects);
             }
         }
+    }
+}
+
+/// A download in progress. The file appears whole, under its name, or not at all.
+pub struct PartialFile<'a> {
+    temporary: tempfile::NamedTempFile,
+    path: &'a Path,
+}
+
+impl<'a> PartialFile<'a> {
+    /// Begins a file, and creates its directory.
+    pub fn create(path: &'a Path, is_executable: bool) -> Result<Self, Failure> {
+        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        // A temporary file is its owner's alone; what is copied is as readable as any new file.
+        let as_new = std::fs::Permissions::from_mode(if is_executable { 0o777 } else { 0o666 });
+        let created = std::fs::create_dir_all(folder)
+            .and_then(|()| tempfile::Builder::new().permissions(as_new).tempfile_in(folder));
+        Ok(Self { temporary: created.map_err(|error| Failure::file("write", path, &error))?, path })
+    }
+
+    /// Adds bytes.
+    pub fn append(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+        self.temporary.write_all(bytes).map_err(|error| Failure::file("write", self.path, &error))
+    }
+
+    /// Gives the file its name.
+    pub fn finish(self) -> Result<(), Failure> {
+        self.temporary.persist(self.path).map(drop).map_err(|error| Failure::file("write", self.path, &error.error))
     }
 }
 

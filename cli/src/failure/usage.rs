@@ -28,7 +28,11 @@ pub fn of(error: &clap::Error) -> (String, String) {
         }
         _ => None,
     };
-    let hint = suggestion.map(|word| format!("did you mean `{word}`?")).or(valid).unwrap_or_default();
+    let hint = match suggestion.as_deref() {
+        Some("--timeout") => "did you mean `--timeout`? It limits only this command; `--time` limits tasks".to_owned(),
+        Some(word) => format!("did you mean `{word}`?"),
+        None => valid.unwrap_or_default(),
+    };
     (message, hint)
 }
 

@@ -1,4 +1,4 @@
-//! `--in SRC:DST`, `--out GLOB=PREFIX` and `--checkpoint DIR:TIME`.
+//! `--in SRC:DST`, `--out GLOB[=PREFIX]` and `--checkpoint DIR:TIME`.
 
 use std::path::PathBuf;
 
@@ -39,10 +39,15 @@ pub fn input(text: &str) -> Result<StagedInput, Malformed> {
         Some((source, path)) => (&text[..from + source.len()], path),
         None => (text, ""),
     };
+    let job = source.strip_prefix("job:").and_then(|rest| rest.split(['.', '/']).next());
+    if job.is_some_and(|job| !matches!(job.parse(), Ok(JobRef::Id(_)))) {
+        return Err(not_a_job());
+    }
     staged(source, path)
 }
 
-/// An input from `source` that is staged at `path`; if that is empty, at the source's base name.
+/// An input from `source` that is staged at `path`; if that is empty, at the source's base name. After `job:` it also
+/// takes the `id` of a job in a job file, which the caller must resolve.
 pub fn staged(source: &str, path: &str) -> Result<StagedInput, Malformed> {
     let scheme = scheme(source);
     // A leading placeholder may expand to any scheme. It can't name a local file, which is the same for all tasks.
@@ -67,7 +72,7 @@ pub fn staged(source: &str, path: &str) -> Result<StagedInput, Malformed> {
     let path = path.to_owned();
     Ok(match scheme {
         "" if !begins_with_placeholder => StagedInput::Local { file: PathBuf::from(source), path },
-        _ => StagedInput::Fetched(v1::Input { source: source.to_owned(), path }),
+        _ => StagedInput::Fetched(v1::Input { source: source.to_owned(), path, jobs_back: 0 }),
     })
 }
 
@@ -79,25 +84,30 @@ fn scheme(source: &str) -> &'static str {
     ["s3://", "job:", web::SCHEME].into_iter().find(|scheme| source.starts_with(scheme)).unwrap_or("")
 }
 
-/// The value of `--out`: split at the first `=s3://`.
+/// The value of `--out`: split at the first `=s3://`, or a pattern alone.
 pub fn output(text: &str) -> Result<v1::Output, Malformed> {
-    let at = text.find("=s3://").ok_or_else(not_an_output)?;
-    published(&text[..at], &text[at + 1..])
+    match text.find("=s3://") {
+        Some(at) => published(&text[..at], Some(&text[at + 1..])),
+        None if text.contains('=') || text.contains("://") => Err(not_an_output()),
+        None => published(text, None),
+    }
 }
 
 fn not_an_output() -> Malformed {
-    Malformed::new("not `GLOB=s3://bucket/prefix/`, e.g. `'res/*.bam=s3://lab/out/{job}/'`")
+    Malformed::new("not `GLOB` or `GLOB=s3://bucket/prefix/`, e.g. `results/` or `'res/*.bam=s3://lab/out/{job}/'`")
 }
 
-/// An output that publishes the files matching `glob` below `prefix`.
-pub fn published(glob: &str, prefix: &str) -> Result<v1::Output, Malformed> {
+/// An output that publishes the files matching `glob` below `prefix`, or else in the grid's place for results.
+pub fn published(glob: &str, prefix: Option<&str>) -> Result<v1::Output, Malformed> {
     check_path(glob, "the pattern")?;
     globset::Glob::new(glob)
         .map_err(|error| Malformed::new(format!("the pattern `{glob}` can't be used: {}", error.kind())))?;
+    let output = v1::Output { glob: glob.to_owned(), ..v1::Output::default() };
+    let Some(prefix) = prefix else { return Ok(v1::Output { to_grid: true, ..output }) };
     if prefix.strip_prefix("s3://").and_then(|rest| rest.split('/').next()).is_none_or(str::is_empty) {
         return Err(not_an_output());
     }
-    Ok(v1::Output { glob: glob.to_owned(), prefix: prefix.to_owned(), optional: false, stream: false })
+    Ok(v1::Output { prefix: prefix.to_owned(), ..output })
 }
 
 /// The value of `--checkpoint`: a folder, and behind the first `:` the time between two saves.
@@ -140,20 +150,24 @@ fn check_bucket(rest: &str) -> Result<(), Malformed> {
     }
 }
 
+fn not_a_job() -> Malformed {
+    Malformed::new("not `job:41/PATH`, `job:41.7/PATH`, or `job:41/` for all outputs")
+}
+
 fn check_job(rest: &str) -> Result<(), Malformed> {
-    let malformed = || Malformed::new("not `job:41/PATH` or `job:41.7/PATH`");
-    let (task, path) = rest.split_once('/').ok_or_else(malformed)?;
+    let (task, path) = rest.split_once('/').ok_or_else(not_a_job)?;
     let (job, index) = task.split_once('.').map_or((task, None), |(job, index)| (job, Some(index)));
-    let known = matches!(job.parse(), Ok(JobRef::Id(_)));
+    let known = job.parse::<JobRef>().is_ok() || job.contains(|letter: char| !letter.is_ascii_digit());
     // The index may be the task's own, as a placeholder.
     let index = index.is_none_or(|index| {
         !proto::template::placeholders(index).is_empty()
             || array::index_ranges(index).is_ok_and(|ranges| ranges.len() == 1)
     });
-    if !known || !index {
-        return Err(malformed());
+    // An id may contain dots, so its index is left to the job file.
+    if !known || (!index && job.parse::<JobRef>().is_ok()) {
+        return Err(not_a_job());
     }
-    check_path(path, "the path")
+    if path.is_empty() { Ok(()) } else { check_path(path, "the path") }
 }
 
 #[cfg(test)]

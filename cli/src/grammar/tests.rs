@@ -62,7 +62,9 @@ fn staging_matches_the_tables() {
         StagedInput::Fetched(input) => format!("fetched {}", input.path),
         StagedInput::Local { path, .. } | StagedInput::Former { path, .. } => format!("local {path}"),
     });
-    check("outputs", staging::output, |output| joined([output.glob, output.prefix]));
+    check("outputs", staging::output, |output| {
+        joined([output.glob, if output.to_grid { "grid".to_owned() } else { output.prefix }])
+    });
     check("checkpoints", staging::checkpoint, |one| {
         format!("{} {}", one.path, one.interval.unwrap_or_default().seconds)
     });

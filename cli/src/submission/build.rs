@@ -17,7 +17,7 @@ use super::{
     archive,
     chunks::Chunks,
     options::Options,
-    overwrites::Overwrites,
+    overwrites::{self, Overwrites},
     placeholders,
     project::Upload,
     rows::{self, source::Source},
@@ -80,6 +80,15 @@ pub struct Positionals {
 /// Builds the job of a command line. `queue` is the configuration's.
 pub fn build(mut options: Options, mut words: Positionals, queue: Option<&str>) -> Result<PreparedJob, Failure> {
     split_marked_outputs(&mut options, &mut words)?;
+    // Otherwise `--out-optional results/` would only complain about a script.
+    if let Some(word) = words
+        .script
+        .first()
+        .filter(|word| word.ends_with('/') && !(options.out_optional.is_empty() && options.out_stream.is_empty()))
+    {
+        return Err(Failure::usage("", format!("`{word}` is taken as the script, but names a directory"))
+            .hint(format!("to keep it as an output, write `--out {word}`")));
+    }
     let script = words.script.first().map(|path| script::read(path)).transpose()?;
     let command = words.script.into_iter().skip(1).chain(words.command).collect();
     assemble(options, script, command, queue)
@@ -117,6 +126,7 @@ pub fn assemble(
     let (ranges, limit) = ranges(&options)?;
     let (mut inputs, mut files, mut former) = (Vec::new(), Vec::new(), Former::default());
     let python_environment = options.environment()?;
+    notes.extend(options.environment_notes(python_environment.as_ref())?);
     former.environment = options.requirements.as_ref().and_then(Upload::former);
     let project = options.ship.as_ref().and_then(Upload::local);
     let mut sources =
@@ -173,6 +183,7 @@ pub fn assemble(
     }
     check(&spec, &sources)?;
     notes.extend(Overwrites::of_array(&spec));
+    notes.extend(spec.outputs.iter().filter_map(overwrites::doubled_name));
     let mut first_rows = Vec::new();
     match &source {
         None => placeholders::check(&spec, &[])?,
@@ -245,6 +256,10 @@ fn add_marked_outputs(options: &mut Options) -> Result<(), Failure> {
     {
         for value in values.extract_if(.., |value| names_output(value)) {
             let output = staging::output(&value).map_err(|problem| Failure::usage(option, problem))?;
+            if output.to_grid {
+                return Err(Failure::usage(option, format!("`{value}` has no destination"))
+                    .hint(format!("add `=s3://bucket/prefix/`, or write `--{option} --out GLOB`")));
+            }
             options.out.push(Output { optional, stream, ..output });
         }
     }

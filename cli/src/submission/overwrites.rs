@@ -29,7 +29,10 @@ pub struct Overwrites {
 impl Overwrites {
     /// Starts a comparison without tasks.
     pub fn new(spec: &JobSpec) -> Self {
-        Self { outputs: spec.outputs.iter().filter_map(name_and_prefix).collect(), ..Self::default() }
+        Self {
+            outputs: spec.outputs.iter().filter(|output| !output.to_grid).filter_map(name_and_prefix).collect(),
+            ..Self::default()
+        }
     }
 
     /// The warning for an array without rows.
@@ -69,6 +72,21 @@ impl Overwrites {
     pub fn warning(&mut self) -> Option<String> {
         self.warning.take()
     }
+}
+
+/// The warning for a destination that looks like a file's key. It is a prefix, to which the file's name is appended.
+pub fn doubled_name(Output { glob, prefix, .. }: &Output) -> Option<String> {
+    let (directory, last) = prefix.strip_prefix("s3://")?.rsplit_once('/')?;
+    let name = glob.trim_end_matches('/').rsplit('/').next()?;
+    let is_extension = |text: &str| !text.is_empty() && text.chars().all(char::is_alphanumeric);
+    if last != name && !last.rsplit_once('.').is_some_and(|(_, extension)| is_extension(extension)) {
+        return None;
+    }
+    let (name, better) =
+        if glob.ends_with('/') { ("FILE", format!("{prefix}/")) } else { (name, format!("s3://{directory}/")) };
+    Some(format!(
+        "warning: `{glob}` will be published as {prefix}{name}, because the destination is a prefix; you may mean {better}"
+    ))
 }
 
 /// The templates of a required output's key, if it has no wildcard and doesn't name its task.

@@ -1,14 +1,17 @@
 //! The last steps of a submit: resolving references to earlier jobs, uploading files, and sending the jobs.
 
-use std::collections::{BTreeMap, btree_map};
+use std::{
+    collections::{BTreeMap, btree_map},
+    io::IsTerminal,
+};
 
 use proto::v1::{
     Dependency, Job, JobSpec, PlanJobsRequest, SubmitJobRequest, SubmitJobsRequest, plan_jobs_response::JobPlan,
     submit_jobs_request::Edge,
 };
 
-use super::{archive::Archives, build::PreparedJob, placeholders, upload};
-use crate::{connection::context, failure::Failure, grammar::selector::JobRef};
+use super::{archive::Archives, build::PreparedJob, placeholders, planning, upload};
+use crate::{connection::context, failure::Failure, grammar::selector::JobRef, local::user_state};
 
 /// Submits one job.
 pub async fn send(
@@ -20,6 +23,7 @@ pub async fn send(
     let may_repeat = request_id.is_some();
     let request_id = named(request_id)?;
     let archives = complete(std::slice::from_mut(&mut built), grid, context).await?;
+    note_lost_files(std::slice::from_ref(&built.spec), context);
     // A repeated request is answered even if the same job would now be refused.
     if archives.are_large() && !may_repeat {
         grid.jobs().plan(PlanJobsRequest { specs: vec![built.spec.clone()], edges: Vec::new() }).await?;
@@ -39,6 +43,7 @@ pub async fn send_all(
 ) -> Result<Vec<Job>, Failure> {
     let request_id = named(request_id)?;
     let specs = store(jobs, grid, context).await?;
+    note_lost_files(&specs, context);
     Ok(grid.jobs().submit_all(SubmitJobsRequest { request_id, specs, edges }).await?.jobs)
 }
 
@@ -81,11 +86,8 @@ pub async fn plan(
     context: &context::Context,
 ) -> Result<Vec<JobPlan>, Failure> {
     let archives = complete(jobs, grid, context).await?;
-    let specs = jobs.iter().map(|built| built.spec.clone()).collect();
-    let plans = grid.jobs().plan(PlanJobsRequest { specs, edges: edges.to_vec() }).await?.plans;
-    if plans.len() != jobs.len() {
-        return Err(Failure::local("the grid sent plans of other jobs"));
-    }
+    let specs: Vec<&JobSpec> = jobs.iter().map(|built| &built.spec).collect();
+    let plans = planning::plans(&specs, edges, grid, context).await?;
     archives.plan(grid, context).await?;
     Ok(plans)
 }
@@ -96,6 +98,15 @@ pub async fn place(built: &mut PreparedJob, context: &context::Context) -> Resul
         built.notes.extend(placement.resolve(&mut built.spec, &context.grid()?).await?);
     }
     Ok(())
+}
+
+/// Tells a person who ships a project without outputs that its files will be lost: for every array, else once a day.
+fn note_lost_files(specs: &[JobSpec], context: &context::Context) {
+    let loses = specs.iter().all(|spec| spec.outputs.is_empty()) && specs.iter().any(|spec| spec.project().is_some());
+    let is_array = specs.iter().any(|spec| spec.array.is_some());
+    if loses && std::io::stderr().is_terminal() && (is_array || user_state::is_due("outputs")) {
+        context.done("files that a task writes are deleted when it ends; keep them with e.g. `--out results/`");
+    }
 }
 
 fn named(request_id: Option<String>) -> Result<String, Failure> {

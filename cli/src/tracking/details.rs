@@ -7,6 +7,7 @@ use futures::future::join_all;
 use proto::v1::{Job, ListTasksRequest, LogStream, ReadLogsRequest, TaskState};
 use tokio::time::timeout;
 
+use super::{advice, task_reports};
 use crate::{
     failure::Failure,
     terminal,
@@ -34,9 +35,11 @@ pub async fn gather(grid: &client::Grid, job: &Job) -> Result<JobDetails, Failur
         details::largest_first(job).into_iter().take(SAMPLED_GROUPS).filter_map(|group| group.indexes.first().copied());
     let samples = indexes
         .map(|index| async move { Some((index, timeout(SAMPLE_TIMEOUT, sample(grid, job.id, index)).await.ok()??)) });
-    let (compared, samples) = tokio::join!(compare(grid, job), join_all(samples));
+    let (compared, samples, advice) = tokio::join!(compare(grid, job), join_all(samples), advice::gather(job, grid));
+    let runs = job.tasks.unwrap_or_default().running > 0;
+    let live = if runs { task_reports::usage(grid, job.id, None).await } else { Vec::new() };
     let (usage, failures) = compared?;
-    Ok(JobDetails { usage, samples: samples.into_iter().flatten().collect(), failures })
+    Ok(JobDetails { usage, samples: samples.into_iter().flatten().collect(), failures, advice, live })
 }
 
 /// Measures the first tasks that succeeded, and compares their rows with those of the first that failed.

@@ -52,6 +52,8 @@ pub struct Selection {
     pub named: bool,
     /// The Python function whose result frames are on standard output, if these are to be shown as sentences.
     pub function: Option<String>,
+    /// A status line that makes way for the first output.
+    pub status: Option<indicatif::ProgressBar>,
 }
 
 impl Selection {
@@ -89,6 +91,9 @@ impl Printer {
 
     /// Writes a piece.
     pub fn piece(&mut self, stream: LogStream, data: &[u8], lost_bytes: u64) -> Result<(), Failure> {
+        if let Some(line) = self.selection.status.take_if(|_| !data.is_empty()) {
+            super::status::finish(&line);
+        }
         let translated = self.frames.as_mut().filter(|_| stream == LogStream::Stdout).map(|frames| frames.piece(data));
         self.bytes(stream, translated.as_deref().unwrap_or(data))?;
         if lost_bytes > 0 {

@@ -3,7 +3,7 @@
 
 use std::{convert::Infallible, future::pending, io::Write, time::Duration};
 
-use proto::v1::{Job, ListProgressRequest, Progress, Task};
+use proto::v1::{Job, ListProgressRequest, Progress, Task, TaskUsage};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -25,11 +25,20 @@ pub async fn fill(grid: &client::Grid, jobs: &mut [Job]) {
     let mut running: Vec<&mut Job> = jobs.iter_mut().filter(runs).collect();
     for jobs in running.chunks_mut(MAX_JOBS) {
         let job_ids = jobs.iter().map(|job| job.id).collect();
-        let Some(all) = list(grid, ListProgressRequest { job_ids, index: None, staging: true }).await else { return };
+        let Some(all) = list(grid, ListProgressRequest { job_ids, index: None, staging: true, usage: false }).await
+        else {
+            return;
+        };
         for job in jobs {
             job.progress = all.iter().find(|one| one.job_id == job.id).cloned();
         }
     }
+}
+
+/// The current usage of a job's running tasks, or of one of them.
+pub async fn usage(grid: &client::Grid, job_id: u64, index: Option<u64>) -> Vec<TaskUsage> {
+    let all = list(grid, ListProgressRequest { job_ids: vec![job_id], index, staging: false, usage: true }).await;
+    all.into_iter().flatten().flat_map(|progress| progress.usage).collect()
 }
 
 /// One task's report, as text.
@@ -37,8 +46,11 @@ pub async fn of_task(grid: &client::Grid, task: &Task) -> Option<String> {
     if outcome::task_ended(task) {
         return None;
     }
-    let all =
-        list(grid, ListProgressRequest { job_ids: vec![task.job_id], index: Some(task.index), staging: true }).await?;
+    let all = list(
+        grid,
+        ListProgressRequest { job_ids: vec![task.job_id], index: Some(task.index), staging: true, usage: false },
+    )
+    .await?;
     Some(view::progress::Progress::from(all.first()?).words())
 }
 
@@ -51,7 +63,7 @@ pub async fn tell(grid: &client::Grid, jobs: &[u64], context: &Context) -> Infal
     let mut before = Vec::new();
     loop {
         sleep(POLL_INTERVAL).await;
-        let request = ListProgressRequest { job_ids: jobs.to_vec(), index: None, staging: false };
+        let request = ListProgressRequest { job_ids: jobs.to_vec(), index: None, staging: false, usage: false };
         let Some(now) = list(grid, request).await else { continue };
         for one in now.iter().filter(|one| !before.contains(*one)) {
             if progress::has_terminal() {

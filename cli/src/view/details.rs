@@ -2,10 +2,15 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use proto::v1::{Cause, FailureGroup, Job, JobState};
+use proto::v1::{Cause, FailureGroup, Job, JobState, TaskUsage};
 use unicode_truncate::UnicodeTruncateStr;
 
-use super::{job, or_dash, rows::Failures, usage::Usage};
+use super::{
+    advice::Advice,
+    job, or_dash,
+    rows::Failures,
+    usage::{self, Usage},
+};
 use crate::{grammar::words::Word, terminal};
 
 /// Characters of the bar of progress.
@@ -22,6 +27,10 @@ pub struct JobDetails {
     pub samples: BTreeMap<u64, Vec<String>>,
     /// The rows of failed tasks.
     pub failures: Failures,
+    /// The next steps after failures.
+    pub advice: Vec<Advice>,
+    /// The current usage of running tasks.
+    pub live: Vec<TaskUsage>,
 }
 
 impl JobDetails {
@@ -35,6 +44,7 @@ impl JobDetails {
                 ("progress", progress(job, columns.map_or(BAR_WIDTH, |columns| BAR_WIDTH.min(columns / 2)))),
             );
         }
+        facts.extend(usage::live(&self.live).map(|words| ("using", words)));
         facts.extend(self.usage.facts(job));
         let mut lines = vec![title(job, columns)];
         for (name, value) in facts {
@@ -53,6 +63,10 @@ impl JobDetails {
         }
         for finding in self.failures.findings(job) {
             lines.extend(hanging("  shared    ", &finding, columns));
+        }
+        for Advice { finding, command } in &self.advice {
+            lines.extend(hanging("  advice    ", finding, columns));
+            lines.extend(hanging("            ", command, columns));
         }
         if job.state() == JobState::Failed {
             lines.extend(hanging(

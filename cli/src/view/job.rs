@@ -8,6 +8,7 @@ use serde::Serialize;
 use super::{
     Column, Row, money, or_dash, pairs,
     progress::Progress,
+    revision::Revision,
     spec::Spec,
     task::Task,
     text,
@@ -57,6 +58,9 @@ pub struct Job {
     spec: Option<Spec>,
     /// The task that submitted the job; null in lists, and if no task did.
     parent: Option<Parent>,
+    /// The settings that attempts ran with, if a retry has changed them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    revisions: Vec<Revision>,
     /// The tasks, with `--tasks`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub task_list: Option<Vec<Task>>,
@@ -128,6 +132,7 @@ impl From<&v1::Job> for Job {
                 .then(|| Overwritten { outputs: job.overwritten_outputs, indexes: job.overwriting_indexes.clone() }),
             spec: job.spec.as_deref().map(Spec::from),
             parent: job.parent.map(|v1::ParentTask { job_id, index, attempt }| Parent { job_id, index, attempt }),
+            revisions: Revision::all(job),
             task_list: None,
         }
     }
@@ -236,6 +241,9 @@ pub fn facts(job: &v1::Job) -> Vec<(&'static str, String)> {
     }
     for (name, words) in view.spec.iter().flat_map(Spec::lines) {
         line(name, words);
+    }
+    for revision in &view.revisions {
+        line("revision", revision.words());
     }
     if let Some(function) = crate::view::call_frames::function(job) {
         line("function", function);

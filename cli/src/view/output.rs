@@ -4,12 +4,14 @@
 //! callers pass it as it is.
 
 mod cells;
+mod parameters;
 
 use std::io::{self, IsTerminal, Write};
 
 use serde::Serialize;
 use serde_json::Value;
 
+pub use self::parameters::ParameterTable;
 use crate::{
     failure::Failure,
     terminal::{self, Sink, colour},

@@ -57,13 +57,19 @@ fn task(spec: &JobSpec, index: u64, row: &Row) -> FirstTask {
         inserted.set(inserted.get() + value.len());
         Some(value)
     };
-    let filled = |text: &String| template::expand(text, bounded).unwrap_or_default();
-    let staged = |from: &String, to: &String| Transfer { from: filled(from), to: filled(to) };
+    let filled = |text: &str| template::expand(text, bounded).unwrap_or_default();
+    let staged = |from: &str, to: &str| Transfer { from: filled(from), to: filled(to) };
     FirstTask {
         index,
-        command: spec.command.iter().map(filled).collect(),
+        command: spec.command.iter().map(|word| filled(word)).collect(),
         inputs: spec.inputs.iter().map(|input| staged(&input.source, &input.path)).collect(),
-        outputs: spec.outputs.iter().map(|output| staged(&output.glob, &output.prefix)).collect(),
+        outputs: spec
+            .outputs
+            .iter()
+            .map(|output| {
+                staged(&output.glob, if output.to_grid { "(the grid's place for results)" } else { &output.prefix })
+            })
+            .collect(),
     }
 }
 
@@ -96,7 +102,7 @@ mod tests {
         let range = |first, last, step| IndexRange { first, last, step };
         let spec = JobSpec {
             command: vec!["x".to_owned(), word.to_owned()],
-            inputs: vec![Input { source: "{a}".to_owned(), path: "y".to_owned() }],
+            inputs: vec![Input { source: "{a}".to_owned(), path: "y".to_owned(), jobs_back: 0 }],
             array: Some(TaskArray { ranges: vec![range(7, 7, 1), range(10, 90, 10)], rows: None }),
             ..JobSpec::default()
         };

@@ -28,6 +28,8 @@ pub struct Task {
     max_memory_mib: Option<u64>,
     /// The task's parameters in a sweep; null for an attempt.
     row: Option<Box<RawValue>>,
+    /// The revision of the job that the attempt ran with; 0 is the job as it was submitted.
+    revision: u32,
     /// The digest of the image, if the task ran in one.
     #[serde(skip_serializing_if = "Option::is_none")]
     image_digest: Option<String>,
@@ -57,6 +59,7 @@ impl Task {
             cpu_seconds: measured.then_some(task.cpu_seconds),
             max_memory_mib: measured.then_some(task.max_memory_mib),
             row: rows::json(&task.row),
+            revision: task.revision,
             image_digest: text(&task.image_digest),
             attempt_list: attempts
                 .then(|| task.attempts.iter().map(|one| Self::of_attempt(task.job_id, task.index, one)).collect()),
@@ -82,6 +85,7 @@ impl Task {
             cpu_seconds: measured.then_some(attempt.cpu_seconds),
             max_memory_mib: measured.then_some(attempt.max_memory_mib),
             row: None,
+            revision: attempt.revision,
             image_digest: text(&attempt.image_digest),
             attempt_list: None,
             detail: attempt.detail.clone(),
@@ -97,10 +101,15 @@ impl Task {
             self.cause.as_ref().map(|cause| format!("{cause}{code}")),
             self.worker.clone(),
             self.seconds.map(|seconds| format!("{seconds:.1}s")),
+            self.revision_words(),
             self.image_digest.clone(),
             text(&self.detail),
         ];
         format!("  {}", words.into_iter().flatten().collect::<Vec<_>>().join("   "))
+    }
+
+    fn revision_words(&self) -> Option<String> {
+        (self.revision > 0).then(|| format!("revision {}", self.revision))
     }
 
     /// The attempts, each a row of its own.
@@ -125,7 +134,7 @@ impl Row for Task {
         ("DETAIL", |task| {
             let row = task.row.as_ref().and_then(|row| rows::words(row.get()));
             let detail = text(&task.detail).or_else(|| task.image_digest.clone());
-            row.into_iter().chain(detail).collect::<Vec<_>>().join("   ")
+            row.into_iter().chain(task.revision_words()).chain(detail).collect::<Vec<_>>().join("   ")
         }),
     ];
     const WIDE: &'static [Column<Self>] = &[
@@ -151,6 +160,7 @@ pub fn screen(task: &v1::Task) -> Vec<String> {
     let signal = if task.signal == 0 { String::new() } else { format!(" {}", task.signal) };
     line("row", rows::words(&task.row));
     line("attempt", view.attempt.map(|attempt| attempt.to_string()));
+    line("revision", super::some(task.revision).map(|number| number.to_string()));
     line("cause", view.cause.as_ref().map(|cause| format!("{cause}{signal}")));
     line("exit code", view.exit_code.map(|code| code.to_string()));
     line("detail", text(&task.detail));

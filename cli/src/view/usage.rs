@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use proto::v1::{Cause, Job, Task};
+use proto::v1::{Cause, Job, Task, TaskUsage};
 
 use super::{
     times,
@@ -84,6 +84,16 @@ impl Usage {
         }
         facts
     }
+}
+
+/// The current usage of running tasks in words; `None` if none has reported yet.
+pub fn live(tasks: &[TaskUsage]) -> Option<String> {
+    let most = memory(tasks.iter().map(|task| task.memory_mib).max()?);
+    let load = tasks.iter().map(|task| task.cpu_milli as f64 / 1000.0).sum::<f64>() / tasks.len() as f64;
+    Some(match tasks.len() {
+        1 => format!("{load:.1} cpus, {most} memory"),
+        count => format!("{load:.1} cpus on average and {most} memory at most, in {count} running tasks"),
+    })
 }
 
 /// `1.5s` or `3m12s`.

@@ -6,7 +6,7 @@
 //! Files that users name are another matter, with rules of their own: [`download`].
 
 pub mod download;
-pub mod upload;
+pub mod presigned;
 
 mod transport;
 

@@ -1,24 +1,25 @@
-//! `millgrid job fetch`
+//! `millgrid job fetch`, and `--fetch` of `run` and `submit`.
 
-use std::path::PathBuf;
+mod account;
+mod download;
 
-use futures::{StreamExt, TryStreamExt, stream};
-
-use super::{Object, published};
-use crate::{
-    commands::wait,
-    connection::{
-        context::{self, Context},
-        s3::Location,
-    },
-    failure::Failure,
-    grammar::selector::Selector,
-    local::destination,
-    view::counted,
+use std::{
+    fs,
+    path::{Path, PathBuf},
 };
 
-/// The number of concurrent downloads.
-const PARALLEL_DOWNLOADS: usize = 8;
+use proto::v1::{Job, ListResultsRequest};
+
+use self::download::{Downloader, Fetched};
+use super::Object;
+use crate::{
+    commands::wait,
+    connection::context::{self, Context},
+    failure::Failure,
+    grammar::selector::Selector,
+    submission::build::PreparedJob,
+    view::{counted, output},
+};
 
 /// Arguments of fetch.
 #[derive(Debug, Clone, clap::Args)]
@@ -29,6 +30,9 @@ pub struct Args {
     /// The output directory; created if it is missing. Existing files with the same names are overwritten
     #[arg(long, value_name = "DIR")]
     to: PathBuf,
+    /// Download the files that failed attempts left in the last day, with one directory per attempt
+    #[arg(long)]
+    failed: bool,
     /// Accept the charges of requester-pays buckets: your AWS account pays for the requests and the transfer
     #[arg(long)]
     requester_pays: bool,
@@ -37,39 +41,80 @@ pub struct Args {
 /// Downloads outputs to the paths that they had in their task's directory.
 pub async fn run(args: Args, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {
     let job = context::job(grid, context::job_id(grid, args.selector.job).await?).await?;
-    let is_array = job.task_count > 1 || job.spec.as_ref().is_some_and(|spec| spec.array.is_some());
-    let objects = published(job.id, &args.selector, grid, context).await?;
-    // Workers report the paths, so all are checked before anything is written.
-    let mut downloads = Vec::with_capacity(objects.len());
-    for object in &objects {
-        let from =
-            Location::parse(&object.url)?.ok_or_else(|| Failure::local(format!("`{}` is not on S3", object.url)))?;
-        let path = if is_array { &format!("{}/{}", object.index, object.path) } else { &object.path };
-        downloads.push((from, destination::below(&args.to, path)?, object.etag.trim_matches('"')));
-    }
-    let store = context.s3().await;
-    let store =
-        store.paying_for(downloads.iter().filter(|_| args.requester_pays).map(|(from, ..)| from.bucket.clone()));
-    let all =
-        stream::iter(downloads).map(Ok).try_for_each_concurrent(PARALLEL_DOWNLOADS, async |(from, file, etag)| {
-            let found = store.get(&from, &file).await?;
-            if !etag.is_empty() && found.is_some_and(|found| found.trim_matches('"') != etag) {
-                context.note(&format!(
-                    "{from} was overwritten after it was published: `{}` has the newer content",
-                    file.display()
-                ));
-            }
-            Ok::<_, Failure>(())
-        });
-    tokio::select! {
-        done = all => done?,
-        // Dropping the downloads removes their partial files.
-        () = wait::interrupt() => return Err(Failure::Interrupted { hint: "files are missing; fetch again".to_owned() }),
-    }
-    let unended = if job.end_time.is_none() { "; the job has not finished and may publish more" } else { "" };
-    context.note(&format!("{} -> {}{unended}", counted(objects.len() as u64, "file"), args.to.display()));
+    let Args { selector, to, failed, requester_pays } = args;
+    let request = ListResultsRequest { job_id: job.id, ranges: selector.tasks, failed, page_token: String::new() };
+    let objects = fetch(Downloader { job: &job, to: &to, requester_pays, grid, context }, request).await?;
     if context.output.asked().is_some() {
-        context.output.rows(&objects.into_iter().map(|object| Object::new(job.id, object)).collect::<Vec<_>>())?;
+        context.output.rows(&objects)?;
     }
     Ok(0)
+}
+
+/// Refuses `--fetch` before the submit if there will be nothing to download, or no place for it.
+pub fn check(to: Option<&Path>, jobs: &[PreparedJob]) -> Result<(), Failure> {
+    let Some(to) = to else { return Ok(()) };
+    if jobs.iter().all(|job| job.spec.outputs.is_empty()) {
+        return Err(Failure::usage("fetch", "there are no outputs to download")
+            .hint("name the files to keep, e.g. `--out results/`"));
+    }
+    let existing = to.ancestors().find(|path| fs::symlink_metadata(path).is_ok()).unwrap_or(Path::new("."));
+    tempfile::tempfile_in(existing).map(drop).map_err(|error| Failure::file("write", to, &error).of_option("fetch"))
+}
+
+/// Does `--fetch` for a job that has ended with `code`, and returns the exit code: a failed job's stays what it is.
+pub async fn at_end(to: Option<&Path>, job: &Job, code: u8, context: &Context) -> Result<u8, Failure> {
+    let Some(to) = to.filter(|_| has_outputs(job)) else { return Ok(code) };
+    let request = ListResultsRequest { job_id: job.id, ..ListResultsRequest::default() };
+    match fetch(Downloader { job, to, requester_pays: false, grid: &context.grid()?, context }, request).await {
+        Ok(_) => Ok(code),
+        Err(failure @ Failure::Interrupted { .. }) => Err(failure),
+        Err(failure) => {
+            failure.report(output::is_json(context.output.asked()), "millgrid job fetch");
+            context.done(&format!("to repeat only the download, run `millgrid job fetch {} --to DIR`", job.id));
+            // Any lower code could pass for the task's own.
+            Ok(if code == 0 { 125 } else { code })
+        }
+    }
+}
+
+async fn fetch(downloader: Downloader<'_>, request: ListResultsRequest) -> Result<Vec<Object>, Failure> {
+    let Downloader { job, to, grid, context, .. } = downloader;
+    let all = async {
+        let Fetched { objects, missing } = downloader.all(request.clone()).await?;
+        let unended = if job.end_time.is_none() { "; the job has not finished and may publish more" } else { "" };
+        context.note(&format!("{} -> {}{unended}", counted(objects.len() as u64 - missing, "file"), to.display()));
+        if objects.len() as u64 > missing {
+            account::write_rows(job, to, grid, context).await?;
+        }
+        if !has_outputs(job) {
+            context.note(&format!(
+                "job {} had no `--out`, so no files were kept; submit it with e.g. `--out results/`",
+                job.id
+            ));
+        } else if !request.failed {
+            account::tell_missing(job, request.ranges, &objects, grid, context).await?;
+        } else if objects.is_empty() {
+            context.note("no failed attempt has left files in the last day");
+        }
+        if missing > 0 {
+            return Err(Failure::not_found(format!(
+                "the grid no longer has {} of job {}",
+                counted(missing, "file"),
+                job.id
+            ))
+            .hint("results expire, and `millgrid job clean` deletes them; run the tasks again"));
+        }
+        Ok(objects)
+    };
+    tokio::select! {
+        objects = all => objects,
+        // Dropping the downloads removes their partial files.
+        () = wait::interrupt() => {
+            Err(Failure::Interrupted { hint: format!("files are missing; run `millgrid job fetch {} --to DIR`", job.id) })
+        }
+    }
+}
+
+fn has_outputs(job: &Job) -> bool {
+    job.spec.as_ref().is_none_or(|spec| !spec.outputs.is_empty())
 }

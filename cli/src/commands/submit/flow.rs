@@ -6,8 +6,8 @@ use proto::v1::Job;
 
 use super::{Args, announce, plan, settle};
 use crate::{
-    commands::{schedule, wait},
-    connection::context::Context,
+    commands::{job::fetch, schedule, wait},
+    connection::context::{self, Context},
     failure::Failure,
     submission::{job_file::Flow, send},
     view::{self, output::Format},
@@ -16,7 +16,12 @@ use crate::{
 /// Submits what the file says, and waits if asked to.
 pub async fn run(file: &Path, flow: Flow, args: Args, context: &Context) -> Result<u8, Failure> {
     if flow.schedule.is_some() {
-        let unusable = [("wait", args.wait), ("follow", args.follow), ("request-id", args.request_id.is_some())];
+        let unusable = [
+            ("fetch", args.fetch.is_some()),
+            ("wait", args.wait),
+            ("follow", args.follow),
+            ("request-id", args.request_id.is_some()),
+        ];
         if let Some((option, _)) = unusable.into_iter().find(|(_, given)| *given) {
             return Err(Failure::usage(option, format!("{} sets a schedule, and submits no job now", file.display()))
                 .hint("leave the option out; `millgrid schedule run` starts a run at once"));
@@ -38,7 +43,7 @@ pub async fn run(file: &Path, flow: Flow, args: Args, context: &Context) -> Resu
         return plan::show(flow, &grid, context).await;
     }
     let Flow { jobs, edges, positions, request_id, .. } = flow;
-    let submitted = send::send_all(jobs, edges, args.request_id.or(request_id), &grid, context).await?;
+    let submitted = send::send_all(jobs, edges, args.request_id.clone().or(request_id), &grid, context).await?;
     let in_file_order = positions.iter().map(|position| submitted.get(*position).cloned());
     let submitted: Vec<Job> = in_file_order.collect::<Option<_>>().ok_or_else(|| Failure::local("jobs are missing"))?;
     if submitted.iter().any(|job| job.duplicate) {
@@ -46,7 +51,7 @@ pub async fn run(file: &Path, flow: Flow, args: Args, context: &Context) -> Resu
         context.note(&format!("this request was accepted before, as job {}", ids.join(", ")));
     }
     if let [job] = submitted.as_slice() {
-        return settle(job, args.wait, args.follow, context, &grid).await;
+        return settle(job, &args, context, &grid).await;
     }
     let for_programs = matches!(context.output.asked(), Some(Format::Json | Format::Jsonl | Format::Csv));
     match context.output.asked() {
@@ -59,5 +64,12 @@ pub async fn run(file: &Path, flow: Flow, args: Args, context: &Context) -> Resu
     if !args.wait {
         return Ok(0);
     }
-    wait::run(wait::Args::for_all(submitted.iter().map(|job| job.id)), context).await
+    let mut code = wait::run(wait::Args::for_all(submitted.iter().map(|job| job.id)), context).await?;
+    if let Some(to) = &args.fetch {
+        for Job { id, .. } in submitted {
+            code =
+                fetch::at_end(Some(&to.join(id.to_string())), &context::job(&grid, id).await?, code, context).await?;
+        }
+    }
+    Ok(code)
 }

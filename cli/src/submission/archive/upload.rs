@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, io::Read, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use millgrid_http::{StatusCode, upload::Uploader};
+use millgrid_http::{StatusCode, presigned::PresignedClient};
 use proto::v1::{UploadArchiveRequest, UploadArchiveResponse, upload_archive_response::Part};
 use tonic::Code;
 
@@ -26,7 +26,7 @@ pub(super) async fn is_stored(packed: &HashedArchive, grid: &client::Grid) -> Re
 pub(super) async fn store(packed: &HashedArchive, grid: &client::Grid, context: &Context) -> Result<(), Failure> {
     let mut answer = call(packed, grid, String::new(), false).await?;
     let Some(first) = answer.parts.first().filter(|_| !answer.stored) else { return Ok(()) };
-    let uploader = Uploader::at(&first.url).map_err(|failure| Failure::local(failure.to_string()))?;
+    let uploader = PresignedClient::at(&first.url).map_err(|failure| Failure::local(failure.to_string()))?;
     if packed.listing.size >= NOTABLE_BYTES {
         context.note(&packed.describe("is being uploaded"));
     }
@@ -91,7 +91,7 @@ struct PutError {
     is_denied: bool,
 }
 
-async fn put(uploader: &Uploader, url: &str, body: &Bytes) -> Result<(), PutError> {
+async fn put(uploader: &PresignedClient, url: &str, body: &Bytes) -> Result<(), PutError> {
     let mut tries = 0;
     loop {
         let (why, status) = match uploader.put(url, body.clone()).await {

@@ -279,9 +279,10 @@ impl EntryForm for FileSource {
 #[schemars(untagged)]
 pub enum Destination {
     Table {
-        /// The S3 prefix.
+        /// The S3 prefix. Without it, the files go to the grid's place for results.
+        #[serde(default, with = "One::<Text>")]
         #[schemars(pattern(r"^s3://[^/]|\{"))]
-        to: String,
+        to: Option<String>,
         /// Allow the glob to match nothing. Like `--out-optional`.
         #[serde(default)]
         optional: bool,
@@ -289,6 +290,7 @@ pub enum Destination {
         #[serde(default)]
         stream: bool,
     },
+    Flag(#[schemars(extend("const" = true))] bool),
     Text(
         #[schemars(pattern(r"^s3://[^/]|\{"))]
         String,
@@ -300,14 +302,23 @@ impl EntryForm for Destination {
 
     fn parse_entry(self, glob: &str) -> Result<Vec<Output>, Malformed> {
         Ok(vec![match self {
-            Self::Table { to, optional, stream } => Output { optional, stream, ..staging::published(glob, &to)? },
-            Self::Text(to) => staging::published(glob, &to)?,
+            Self::Table { to, optional, stream } => {
+                Output { optional, stream, ..staging::published(glob, to.as_deref())? }
+            }
+            Self::Flag(true) => staging::published(glob, None)?,
+            Self::Flag(false) => return Err(Malformed::new("expected `true`, an S3 prefix or a table")),
+            Self::Text(to) => staging::published(glob, Some(&to))?,
         }])
     }
 
-    fn write_entry(Output { glob, prefix, optional, stream }: &Output) -> Option<(String, Value)> {
-        let table = json!({ "to": prefix, "optional": optional, "stream": stream });
-        Some((glob.clone(), if *optional || *stream { table } else { json!(prefix) }))
+    fn write_entry(Output { glob, prefix, optional, stream, to_grid }: &Output) -> Option<(String, Value)> {
+        let value = match (*to_grid, *optional || *stream) {
+            (true, false) => json!(true),
+            (true, true) => json!({ "optional": optional, "stream": stream }),
+            (false, false) => json!(prefix),
+            (false, true) => json!({ "to": prefix, "optional": optional, "stream": stream }),
+        };
+        Some((glob.clone(), value))
     }
 }
 

@@ -11,7 +11,17 @@ const FORMULA_SIGNS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'
 
 /// Writes a record for each row, after the header if one is wanted. Columns are paths such as `tasks.running`.
 pub fn write(out: impl Write, columns: &[&str], header: bool, rows: &[Value]) -> Result<(), Failure> {
-    let on_terminal = io::stdout().is_terminal();
+    write_to(out, io::stdout().is_terminal(), columns, header, rows)
+}
+
+/// Like [`write`](fn@write), where `out` need not be stdout.
+pub fn write_to(
+    out: impl Write,
+    on_terminal: bool,
+    columns: &[&str],
+    header: bool,
+    rows: &[Value],
+) -> Result<(), Failure> {
     let mut writer = csv::Writer::from_writer(out);
     if header {
         writer.write_record(columns.iter().map(|column| text(column, on_terminal))).map_err(failure)?;
@@ -22,9 +32,9 @@ pub fn write(out: impl Write, columns: &[&str], header: bool, rows: &[Value]) ->
     Ok(writer.flush()?)
 }
 
-/// The value at a path: empty for null, JSON for anything but a string.
+/// The value under a key or at a path: empty for null, JSON for anything but a string.
 fn cell(row: &Value, path: &str, on_terminal: bool) -> String {
-    match path.split('.').try_fold(row, |value, key| value.get(key)) {
+    match row.get(path).or_else(|| path.split('.').try_fold(row, |value, key| value.get(key))) {
         None | Some(Value::Null) => String::new(),
         Some(Value::String(value)) => text(value, on_terminal),
         Some(other) => terminal::escape_json(other.to_string()),

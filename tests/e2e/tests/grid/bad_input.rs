@@ -52,7 +52,7 @@ const SUBMITS: &[(i32, &[&str], &[&str])] = &[
     (2, &["in"], &["--in", "s3://", "--", "true"]),
     (2, &["out"], &["--out", "../x=s3://dev/x/", "--", "true"]),
     (2, &["out"], &["--out", "/etc/*=s3://dev/x/", "--", "true"]),
-    (2, &["out"], &["--out", "x", "--", "true"]),
+    (2, &["out"], &["--out", "x=dev/x", "--", "true"]),
     (2, &["out"], &["--out", "[=s3://dev/x/", "--", "true"]),
     (2, &["no-such-script"], &["no-such-script.sh"]),
     (2, &["request-id"], &["--request-id", "", "--", "true"]),

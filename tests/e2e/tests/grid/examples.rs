@@ -145,12 +145,12 @@ fn run_all(grid: &Grid, examples: &[String]) {
         let job = || {
             if has(&["cancel", "scancel", "hold", "release", "set", "update", "reprioritize"]) {
                 grid.submit(&["--hold", "--array", "0-9", "--", "true"])
-            } else if has(&["exec", "requeue"]) {
+            } else if has(&["exec", "forward", "requeue"]) {
                 let id = grid.submit(&["--array", "7", "--", "sleep", "100"]);
                 e2e::until("its task runs", crate::SHORT_TIMEOUT, || grid.task(id)["state"] == "running");
                 id
-            } else if has(&["retry", "rm"]) {
-                grid.shell("millgrid submit --wait --array 7 -- false").exits(1).id()
+            } else if has(&["retry", "rm", "clean"]) {
+                grid.shell("millgrid submit --wait --ship inputs --array 7 -- false").exits(1).id()
             } else {
                 1
             }
@@ -170,7 +170,7 @@ fn run_all(grid: &Grid, examples: &[String]) {
             // Only a task may call these.
             Some(rest) if has(&["progress", "notify"]) => format!("millgrid run -- $(command -v millgrid){rest}"),
             _ if has(&["ui"]) => format!("BROWSER=true MILLGRID_TIMEOUT=1s {line} || [ $? = 124 ]"),
-            _ if has(&["--watch"]) => format!("MILLGRID_TIMEOUT=3s {line} || [ $? = 124 ]"),
+            _ if has(&["--watch", "forward"]) => format!("MILLGRID_TIMEOUT=3s {line} || [ $? = 124 ]"),
             _ => line,
         });
         // The machine that runs the test may be smaller than what an example asks for.
@@ -178,7 +178,7 @@ fn run_all(grid: &Grid, examples: &[String]) {
         if output.code != 0 && !is_too_large {
             wrong.push(format!("{example}\n    exit {}: {}", output.code, output.stderr.trim()));
         }
-        if has(&["submit", "exec", "requeue"]) {
+        if has(&["submit", "exec", "forward", "requeue"]) {
             grid.shell("millgrid cancel -s waiting,queued,running --yes").ok();
         }
     }

@@ -1,9 +1,9 @@
-//! `PUT` requests to presigned URLs.
+//! Requests to presigned URLs.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use reqwest::{Client, StatusCode};
+use reqwest::{Client, Response, StatusCode};
 use rustls::RootCertStore;
 use url::Url;
 
@@ -16,12 +16,12 @@ const MIN_BYTES_PER_SECOND: u64 = 8 << 10;
 
 /// A client for the presigned URLs of one server. The server may lack TLS, as S3-compatible stores often do.
 #[derive(Debug, Clone)]
-pub struct Uploader {
+pub struct PresignedClient {
     client: Client,
     host: String,
 }
 
-impl Uploader {
+impl PresignedClient {
     /// A client for the server of `url`. No error shows the URL's query, which is a credential.
     pub fn at(url: &str) -> Result<Self, Failure> {
         let invalid = |_| Failure::Address(url.split('?').next().unwrap_or_default().to_owned());
@@ -47,5 +47,42 @@ impl Uploader {
         let mut response = self.client.put(url).body(body).timeout(timeout).send().await.map_err(unreachable)?;
         let start = response.chunk().await.ok().flatten().unwrap_or_default();
         Ok((response.status(), start))
+    }
+
+    /// Sends a `GET` once, and returns the response of any status before its body is read.
+    pub async fn get(&self, url: &str) -> Result<Download<'_>, Failure> {
+        Ok(Download { response: self.in_time(self.client.get(url).send()).await?, server: self })
+    }
+
+    async fn in_time<T>(&self, step: impl Future<Output = reqwest::Result<T>>) -> Result<T, Failure> {
+        match tokio::time::timeout(BASE_TIMEOUT, step).await {
+            Ok(Ok(done)) => Ok(done),
+            Ok(Err(error)) => Err(Failure::Unreachable { host: self.host.clone(), why: transport::root_cause(error) }),
+            Err(_) => Err(Failure::Slow { host: self.host.clone(), patience: BASE_TIMEOUT }),
+        }
+    }
+}
+
+/// A response whose body is still to be read.
+#[derive(Debug)]
+pub struct Download<'a> {
+    response: Response,
+    server: &'a PresignedClient,
+}
+
+impl Download<'_> {
+    /// The response's status.
+    pub fn status(&self) -> StatusCode {
+        self.response.status()
+    }
+
+    /// The value of a header, if it is text.
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.response.headers().get(name)?.to_str().ok()
+    }
+
+    /// The next piece of the body; `None` at its end. A minute of silence is a failure.
+    pub async fn piece(&mut self) -> Result<Option<Bytes>, Failure> {
+        self.server.in_time(self.response.chunk()).await
     }
 }

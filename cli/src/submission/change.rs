@@ -1,0 +1,77 @@
+//! The new project, image and variables of a retry, which pass the checks of a submit.
+
+use std::path::Path;
+
+use proto::v1::{JobChange, JobSpec, PythonEnvironment};
+
+use super::{build, options::Options, placeholders, project::Upload, send};
+use crate::{connection::context::Context, failure::Failure, grammar::pairs::Variable};
+
+/// The change that sets variables of the job `spec`.
+pub fn variables(env: Vec<Variable>, spec: &JobSpec) -> Result<JobChange, Failure> {
+    let new = Options { env, ..Options::default() }.spec()?;
+    let rows = spec.array.as_ref().and_then(|array| array.rows.as_ref());
+    placeholders::check(&new, rows.map_or(&[], |rows| &rows.placeholders))?;
+    Ok(JobChange { env: new.env, ..JobChange::default() })
+}
+
+/// A directory that replaces the project of one or more jobs.
+pub struct NewProject<'a> {
+    directory: &'a Path,
+    /// The last upload, and the environment for which it was made.
+    stored: Option<(Option<PythonEnvironment>, JobSpec)>,
+}
+
+impl<'a> NewProject<'a> {
+    /// Reads nothing yet.
+    pub fn new(directory: &'a Path) -> Self {
+        Self { directory, stored: None }
+    }
+
+    /// Uploads the project and the files of its environment for the job `old`, and adds them to `change`.
+    pub async fn add_to(
+        &mut self,
+        change: &mut JobChange,
+        old: &JobSpec,
+        grid: &client::Grid,
+        context: &Context,
+    ) -> Result<(), Failure> {
+        let environment = &old.python_environment;
+        let new = match self.stored.take() {
+            Some((known, new)) if known == *environment => new,
+            _ => {
+                let built = build::assemble(self.options(environment.as_ref()), None, vec!["true".to_owned()], None)?;
+                built.notes.iter().for_each(|note| context.note(note));
+                send::store(vec![built], grid, context).await?.remove(0)
+            }
+        };
+        change.project = new.project().cloned();
+        for path in old.files.iter().map(|file| &file.path) {
+            let is_environment =
+                environment.as_ref().is_some_and(|one| [&one.requirements, &one.conda].contains(&path));
+            match new.files.iter().find(|file| file.path == *path) {
+                Some(file) => change.files.push(file.clone()),
+                None if is_environment || self.directory.join(path).exists() => {
+                    context.note(&format!("`{path}` was sent apart from the project, and stays as it was submitted"));
+                }
+                None => {}
+            }
+        }
+        self.stored = Some((environment.clone(), new));
+        Ok(())
+    }
+
+    /// The options that would submit this project with such an environment.
+    fn options(&self, environment: Option<&PythonEnvironment>) -> Options {
+        let options = Options { ship: Some(Upload::Local(self.directory.to_owned())), ..Options::default() };
+        let Some(environment) = environment else { return options };
+        let file = |path: &str| Some(self.directory.join(path)).filter(|file| file.is_file()).map(Upload::Local);
+        Options {
+            uv: [&environment.requirements, &environment.conda, &environment.pixi].iter().all(|name| name.is_empty()),
+            requirements: file(&environment.requirements),
+            conda: file(&environment.conda),
+            pixi: !environment.pixi.is_empty(),
+            ..options
+        }
+    }
+}

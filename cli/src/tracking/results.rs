@@ -1,0 +1,81 @@
+//! Lists the files that a job's tasks have published or left.
+
+use proto::v1::{
+    ListOutputsRequest, ListResultsRequest, ListResultsResponse, OutputObject, ResultFile, StoredManifest,
+};
+use tonic::Code;
+
+use crate::{
+    connection::{
+        context::{self, Context},
+        s3::{Location, Store},
+    },
+    failure::Failure,
+};
+
+/// One page of files. A grid of an older release gives all in one page, without URLs to download them.
+pub async fn page(
+    request: &ListResultsRequest,
+    grid: &client::Grid,
+    context: &Context,
+) -> Result<ListResultsResponse, Failure> {
+    let refusal = match grid.jobs().list_results(request.clone()).await {
+        // A coordinator refuses a method that it doesn't know as one that nobody may call.
+        Err(error)
+            if matches!(error.code(), Code::Unimplemented | Code::PermissionDenied)
+                && request.page_token.is_empty() =>
+        {
+            error
+        }
+        answer => return Ok(answer?),
+    };
+    if request.failed {
+        context::require_rules(grid, 9, "`--failed`").await?;
+        return Err(refusal.into());
+    }
+    let request = ListOutputsRequest { job_id: request.job_id, ranges: request.ranges.clone(), ..Default::default() };
+    let (mut objects, stored) = grid.jobs().all_outputs(request).await?;
+    if !stored.is_empty() {
+        let store = context.s3().await;
+        for manifest in &stored {
+            objects.extend(read_manifest(&store, manifest).await?);
+        }
+        // The sort is stable, so the objects of one task keep their order.
+        objects.sort_by_key(|object| object.index);
+    }
+    let file = |OutputObject { index, attempt, path, url, size, etag }| ResultFile {
+        index,
+        attempt,
+        path,
+        url,
+        size,
+        etag,
+        download_url: String::new(),
+    };
+    Ok(ListResultsResponse { files: objects.into_iter().map(file).collect(), next_page_token: String::new() })
+}
+
+/// The objects of a task that published so many that their list is on S3.
+async fn read_manifest(store: &Store, stored: &StoredManifest) -> Result<Vec<OutputObject>, Failure> {
+    let manifest = read_by_hash(store, &stored.url, &stored.hash).await?;
+    let etags = match stored.etags_url.is_empty() {
+        true => None,
+        false => Some(read_by_hash(store, &stored.etags_url, &stored.etags_hash).await?),
+    };
+    proto::outputs::objects(stored, &manifest, etags.as_deref()).map_err(|error| {
+        Failure::local(format!("{} is not a valid manifest: {error}", stored.url))
+            .hint("`millgrid retry JOB` writes the outputs again")
+    })
+}
+
+async fn read_by_hash(store: &Store, url: &str, hash: &[u8]) -> Result<Vec<u8>, Failure> {
+    let Some(location) = Location::parse(url)? else {
+        return Err(Failure::local(format!("`{url}` is not on S3")));
+    };
+    let content = store.read(&location).await?;
+    if blake3::hash(&content).as_bytes() != hash {
+        return Err(Failure::local(format!("{url} is damaged: its content doesn't match its hash"))
+            .hint("`millgrid retry JOB` writes the outputs again"));
+    }
+    Ok(content)
+}
