@@ -60,6 +60,7 @@ nav:
       - guide/multi-node.md
       - guide/schedules.md
       - guide/code.md
+      - guide/results.md
       - guide/data.md
       - Buckets and S3 errors: guide/buckets.md
       - guide/checkpoints.md
@@ -131,6 +132,7 @@ nav:
       - design/isolation.md
       - design/fork-servers.md
       - design/staging.md
+      - design/results.md
       - design/shipping.md
       - design/history.md
       - design/memory.md
