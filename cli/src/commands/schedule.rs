@@ -2,7 +2,7 @@
 
 mod set;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp, civil::Date};
 use proto::v1;
 
 pub use self::set::set_from_file;
@@ -51,8 +51,8 @@ pub enum Verb {
         /// Start of the period, e.g. 2027-01-04, 2027-01-04T06:00Z or -7d; without an offset, in this machine's time zone
         #[arg(long, value_name = "TIME", value_parser = past, allow_hyphen_values = true)]
         from: Timestamp,
-        /// End of the period, which is included
-        #[arg(long, value_name = "TIME", value_parser = past, allow_hyphen_values = true, default_value = "now")]
+        /// End of the period, which is included; a date means that whole day
+        #[arg(long, value_name = "TIME", value_parser = period_end, allow_hyphen_values = true, default_value = "now")]
         to: Timestamp,
     },
     /// Remove a schedule; its jobs continue
@@ -80,6 +80,15 @@ pub struct OwnedScheduleArgs {
 fn past(text: &str) -> Result<Timestamp, Malformed> {
     let Some(span) = text.strip_prefix('-') else { return moment::parse(text) };
     Timestamp::now().checked_sub(duration::or_zero(span)?).map_err(|_| Malformed::new("too long ago; write e.g. `-7d`"))
+}
+
+/// Like [`past`], but a date without a time means the last second of that day.
+fn period_end(text: &str) -> Result<Timestamp, Malformed> {
+    let (date, zone) = text.split_at(text.find('[').unwrap_or(text.len()));
+    match Date::strptime("%F", date).and_then(Date::tomorrow) {
+        Ok(next) => Ok(past(&format!("{next}{zone}"))? - SignedDuration::from_secs(1)),
+        Err(_) => past(text),
+    }
 }
 
 /// Sets, lists, shows and controls schedules.

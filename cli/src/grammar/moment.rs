@@ -10,6 +10,7 @@ pub fn parse(text: &str) -> Result<Timestamp, Malformed> {
 }
 
 pub(super) fn relative_to(text: &str, now: &ZonedDateTime) -> Result<Timestamp, Malformed> {
+    let text = &*with_two_digit_hour(text);
     let local =
         |time: civil::DateTime| time.to_zoned_datetime(now.time_zone().clone()).ok().map(|time| time.timestamp());
     let found = if text == "now" {
@@ -27,6 +28,15 @@ pub(super) fn relative_to(text: &str, now: &ZonedDateTime) -> Result<Timestamp, 
     found.ok_or_else(|| {
         Malformed::new("not a point in time; write e.g. `2027-01-04T06:00Z`, `2027-01-04 06:00`, `06:00` or `+2h`")
     })
+}
+
+/// Turns `6:00` into `06:00`, also after a date.
+pub fn with_two_digit_hour(text: &str) -> String {
+    let (head, _) = text.split_once(':').unwrap_or_default();
+    match head.strip_suffix(|last: char| last.is_ascii_digit()) {
+        Some(date) if date.is_empty() || date.ends_with([' ', 'T', 't']) => format!("{date}0{}", &text[date.len()..]),
+        _ => text.to_owned(),
+    }
 }
 
 /// The next time that the clock shows `time`: today, or else tomorrow.

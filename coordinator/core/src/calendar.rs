@@ -3,6 +3,8 @@
 //! A search may take milliseconds, so the core never calls [`answer`]: it emits a [`Question`], and its surroundings do.
 //! Only the time zone database that is compiled in is used, so the answers are the same on every machine.
 
+pub(crate) mod dialect;
+
 use std::{collections::BTreeMap, sync::LazyLock};
 
 use croner::{
@@ -125,7 +127,7 @@ impl Calendar {
         let cron = parser.parse(cron).map_err(|error| {
             let text = error.to_string();
             let why = text.split_once(": ").map_or(&*text, |(_, why)| why).trim_end_matches('.');
-            malformed(&why.replace("CronPattern", "it").to_lowercase())
+            malformed(&dialect::backward_range(cron).unwrap_or_else(|| why.replace("CronPattern", "it").to_lowercase()))
         })?;
         let zone = ZONES.get(tz).ok().filter(|zone| !zone.is_unknown()).ok_or_else(|| {
             let message = format!("unknown time zone `{}`", tz.escape_debug());

@@ -21,8 +21,10 @@ _ISO = re.compile(
 )
 
 
-def timestamp(field: str, value: When, *, past: bool = False) -> Timestamp:
+def timestamp(field: str, value: When, *, past: bool = False, end: bool = False) -> Timestamp:
     """Converts a point in time for the API. With `past`, `-7d` is seven days ago.
+
+    With `end`, a date without a time is the last second of that day.
 
     Raises:
         InvalidArgument: The value is not a point in time.
@@ -31,7 +33,10 @@ def timestamp(field: str, value: When, *, past: bool = False) -> Timestamp:
     if past and isinstance(value, str) and value.startswith("-"):
         value = -duration(field, value[1:], or_zero=True).ToTimedelta()
     try:
-        stamp.FromDatetime(_resolve(field, value).astimezone(datetime.timezone.utc))
+        found = _resolve(field, value)
+        if end and isinstance(value, str) and re.fullmatch(r"\d{4}-?\d\d-?\d\d(\[.*\])?", value):
+            found = found.replace(hour=23, minute=59, second=59, fold=1)
+        stamp.FromDatetime(found.astimezone(datetime.timezone.utc))
     except InvalidArgument:
         raise
     except (ValueError, OverflowError, KeyError, OSError):
@@ -48,6 +53,7 @@ def _resolve(field: str, value: When) -> datetime.datetime:
         raise ValueError(value)
     if value == "now" or value.startswith("+"):
         return _resolve(field, duration(field, "0" if value == "now" else value[1:], or_zero=True).ToTimedelta())
+    value = re.sub(r"(^|[Tt ])(?=\d:)", r"\g<1>0", value, count=1)
     if re.fullmatch(r"\d\d:\d\d(:\d\d)?", value):
         now = datetime.datetime.fromtimestamp(time())
         today = datetime.datetime.combine(now.date(), datetime.time.fromisoformat(value))

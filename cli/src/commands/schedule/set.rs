@@ -84,7 +84,7 @@ pub async fn set_from_file(flow: Flow, plan: bool, context: &Context) -> Result<
     let request = SetScheduleRequest {
         request_id: String::new(),
         name,
-        cron,
+        cron: cron.clone(),
         tz: table.tz.unwrap_or_default(),
         overlap: overlap.unwrap_or_default().into(),
         catch_up: table.catch_up.map(proto_duration),
@@ -95,6 +95,9 @@ pub async fn set_from_file(flow: Flow, plan: bool, context: &Context) -> Result<
     let answer = grid.schedules().set(request).await.map_err(super::by_option)?;
     let schedule = Schedule::from(&answer);
     context.output.row(&schedule, || schedule.summary())?;
+    if !cron.split_whitespace().eq(answer.cron.split_whitespace()) {
+        context.note(&format!("the grid writes this expression as '{}', which has the same times", answer.cron));
+    }
     answer.warnings.iter().for_each(|warning| context.note(warning));
     if plan {
         context.note("nothing was set; leave out `--plan` to set it");

@@ -3,7 +3,7 @@
 use super::*;
 
 fn expression(cron: &str, tz: &str) -> Expression {
-    Expression { cron: cron.to_owned(), tz: tz.to_owned() }
+    Expression { cron: dialect::translate(cron, tz), tz: tz.to_owned() }
 }
 
 fn time_ms(text: &str) -> i64 {
@@ -24,6 +24,28 @@ fn check_slots(cron: &str, tz: &str, expected: &[&str]) {
         let passed = slots.partition_point(|slot| slot.time_ms <= at_ms);
         assert_eq!(window, &slots[passed.saturating_sub(2)..], "at {}", whole_second(at_ms).unwrap());
     }
+}
+
+/// `record.py` writes the table.
+#[test]
+fn new_expressions_have_the_slots_of_debians_cron() {
+    for line in include_str!("slots.tsv").lines() {
+        let [cron, tz, start, expected] = line.split('\t').collect::<Vec<_>>()[..] else { panic!("{line}") };
+        let (stored, start_ms) = (expression(cron, tz), time_ms(start));
+        let calendar = Calendar::of(&stored).unwrap();
+        let minutes = calendar.after(start_ms).take(6).map(|slot| ((slot.time_ms - start_ms) / 60_000).to_string());
+        assert_eq!(minutes.collect::<Vec<_>>().join(" "), expected, "{line}");
+        assert_eq!(expression(&stored.cron, tz), stored);
+    }
+}
+
+#[test]
+fn an_expression_of_an_earlier_release_keeps_its_slots_and_gets_a_warning() {
+    let stored = Expression { cron: "0 0 1-7 * */7".to_owned(), tz: "UTC".to_owned() };
+    assert_eq!(between(&stored, time_ms("2027-02-01T00:00Z"), time_ms("2027-02-28T00:00Z")).unwrap().len(), 10);
+    assert!(dialect::warnings(&stored.cron)[0].ends_with("'0 0 1-7 * +*/7'"));
+    assert!(dialect::warnings("0 0 1-7 * +*/7").is_empty());
+    assert!(dialect::warnings("0 0 */45 * *")[0].starts_with("`*/45` matches one day of every month"));
 }
 
 #[test]
@@ -77,6 +99,9 @@ fn an_impossible_schedule_is_refused_with_the_reason() {
         ("@reboot", "UTC", "the known names are @hourly"),
         ("61 * * * *", "UTC", "invalid cron expression `61 * * * *`"),
         ("*/90 * * * *", "UTC", "a step can't be more than 60 minutes"),
+        ("0 0 * * FRI-MON", "UTC", "`FRI-SAT,SUN-MON`"),
+        ("0 22-4/2 * * *", "Europe/Berlin", "`22-23,0-4`"),
+        ("1/0 1 * * *", "Europe/Berlin", "step cannot be zero"),
         ("*/0 * * * *", "UTC", "invalid cron expression"),
         ("@daily", "Europe/Atlantis", "unknown time zone `Europe/Atlantis`"),
         ("@daily", "Etc/Unknown", "unknown time zone"),

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     auth::authorization::{Action, Rights, queue_of},
-    calendar::{Answer, Expression, Question},
+    calendar::{Answer, Expression, Question, dialect},
     calls::CallOrigin,
     core::context::Context,
     jobs::{
@@ -130,7 +130,12 @@ impl<'s> Handlers<'s> {
         marks.check_new_work(context)?;
         let request = stamp("set", &asker, &mut asked, |asked| &mut asked.request_id);
         let (name, dry_run) = (std::mem::take(&mut asked.name), asked.dry_run);
-        let (definition, jobs) = definition_of(asked)?;
+        let (mut definition, jobs) = definition_of(asked)?;
+        // An expression that an earlier release stored keeps its slots when it is set again.
+        let stored = context.state().find_schedule(&asker.caller.name, &name).map(expression_of);
+        if !stored.is_ok_and(|stored| stored.cron == definition.cron && stored.tz == definition.tz) {
+            definition.cron = dialect::translate(&definition.cron, &definition.tz);
+        }
         let expression = Expression { cron: definition.cron.clone(), tz: definition.tz.clone() };
         let question = Question::Check { expression, at_ms: context.wall_ms() };
         self.ask(
@@ -352,6 +357,7 @@ impl<'s> Handlers<'s> {
 /// Completes a response with the calendar's answer.
 pub(super) fn with_next_times(mut response: Response, answer: Answer) -> Response {
     for (view, slots) in views_in(&mut response).iter_mut().zip(answer) {
+        view.warnings.extend(dialect::warnings(&view.cron));
         match slots {
             Ok(_) if view.paused => {}
             Ok(slots) => view.next_times = slots.iter().map(|slot| timestamp(slot.time_ms)).collect(),

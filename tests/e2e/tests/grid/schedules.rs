@@ -28,7 +28,7 @@ fn a_scheduled_flow_runs_on_demand_and_as_a_backfill() {
     grid.shell(&format!("{set} && rm note.txt")).ok();
 
     assert_eq!(grid.shell("millgrid schedule run leap").ok().stdout, "1\n2\n");
-    grid.shell("millgrid schedule backfill leap --from 2019-01-01 --to 2025-01-01").ok();
+    grid.shell("millgrid schedule backfill leap --from 2019-01-01 --to 2024-02-29").ok();
     let runs = eventually("the backfill is done", SHORT_TIMEOUT, || {
         let runs = grid.json(&["schedule", "show", "leap"])["runs"].clone();
         (runs[0]["job_id"] == 5 && runs[0]["state"] == "succeeded").then_some(runs)
@@ -48,6 +48,9 @@ fn a_scheduled_flow_runs_on_demand_and_as_a_backfill() {
         let refused = grid.shell(&format!("millgrid schedule set bad {options} -- true")).exits(2).stderr;
         assert!(refused.contains(reason), "{refused}");
     }
+    grid.shell(r"printf '#!/bin/sh\n#SBATCH -H -d singleton\n' > one.sh; millgrid submit one.sh").ok();
+    let sundays = grid.shell("millgrid schedule set leap --cron '0 1/6 1-7 * */7' one.sh").ok();
+    sundays.complains(&["'0 1-23/6 1-7 * +*/7'", "--overlap queue"]);
     grid.shell("millgrid schedule rm leap").ok();
     assert_eq!(grid.json(&["schedule", "ls", "--all"]), json!([]));
 }
