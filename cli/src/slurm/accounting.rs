@@ -8,7 +8,10 @@ use super::{
     listing::{self, Filter, Line},
     state::{self, States},
 };
-use crate::{connection::context::Context, failure::Failure, submission::sbatch::getopt::Syntax, view::output};
+use crate::{
+    connection::context::Context, failure::Failure, grammar::moment::with_two_digit_hour,
+    submission::sbatch::getopt::Syntax, view::output,
+};
 
 pub(super) const SYNTAX: Syntax = Syntax {
     program: "sacct",
@@ -34,21 +37,24 @@ enum Join {
 
 /// Runs `sacct`.
 pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
-    let mut given = SYNTAX.parse(words)?;
+    let mut given = SYNTAX.parse(words)?.without_words()?;
     if given.flag("helpformat") {
         let names: Vec<&str> = columns::ACCOUNTING.iter().map(|(name, ..)| *name).collect();
         output::line(&names.join(" "))?;
         return Ok(0);
     }
-    let usual = if given.flag("brief") {
-        BRIEF
-    } else if given.flag("long") {
-        LONG
-    } else {
-        FORMAT
-    };
-    let format = given.take("format").or_else(|| std::env::var("SACCT_FORMAT").ok());
-    let cells = layout::list(format.as_deref().unwrap_or(usual), field)?;
+    let mut fields = given.list("format");
+    fields.extend(
+        [("brief", BRIEF), ("long", LONG)]
+            .into_iter()
+            .filter(|(flag, _)| given.flag(flag))
+            .map(|(_, list)| list.to_owned()),
+    );
+    if fields.is_empty() {
+        fields.push(std::env::var("SACCT_FORMAT").unwrap_or_else(|_| FORMAT.to_owned()));
+    }
+    let cells = layout::list(&fields.join(","), field)?;
+    let in_mib = given.flag("noconvert");
     let (first, second) = (given.flag("parsable"), given.flag("parsable2"));
     let delimiter = given.take("delimiter").unwrap_or_else(|| "|".to_owned());
     let join = if first | second { Join::By(delimiter, !second) } else { Join::Aligned };
@@ -71,8 +77,9 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let states = given.take("state").map_or(Ok(States::ALL), |states| States::parse(&states))?;
     let (whole, spread) = (given.flag("allocations"), given.flag("array"));
     let headers = !given.flag("noheader");
-    // There is one cluster, and its history is all that there is.
-    given.finish("sacct", "allclusters allusers cluster clusters duplicates local truncate verbose");
+    let (accounts, nodes) = (given.list("accounts"), listing::nodes(&mut given, "nodelist")?);
+    given.pass_own_cluster();
+    given.finish("sacct", "allclusters allusers local verbose");
     let filter = Filter {
         ended_since: start.unwrap_or(today),
         reasons: cells.iter().any(|cell| cell.column.1 == Column::Reason),
@@ -81,6 +88,8 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
         users,
         names,
         partitions,
+        accounts,
+        nodes,
         spread,
     };
     let mut lines = listing::lines(&context.grid()?, &filter).await?;
@@ -96,7 +105,7 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
         write(&cells, &join, |(_, column)| match column {
             // Slurm reports used memory on the lines of steps only.
             Column::MemoryUsed => String::new(),
-            _ => columns::value(line, column, ColumnStyle::Accounting),
+            _ => columns::value(line, column.unconverted(in_mib), ColumnStyle::Accounting),
         })?;
         if !whole && !without_script && line.state() != state::PENDING {
             write(&cells, &join, |(_, column)| step(line, column))?;
@@ -155,6 +164,7 @@ fn moment(text: &str, now: &ZonedDateTime) -> Result<Timestamp, Failure> {
         Failure::usage("", format!("Invalid time specification: {text}"))
             .hint("e.g. 2026-12-22T10:00, today, now-2days")
     };
+    let text = &with_two_digit_hour(text);
     let day = now.start_of_day().map_err(|_| invalid())?;
     let found = match text.to_ascii_lowercase().as_str() {
         "now" => Some(now.clone()),

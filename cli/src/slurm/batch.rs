@@ -39,14 +39,19 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let script = script::read(&mut given)?;
     let text = String::from_utf8_lossy(&script.body);
     let Ok(header) = Header::read(&script.name, &text).map_err(report) else { return Ok(BAD_OPTION) };
-    let lines = header.map(|header| header.given).unwrap_or_default();
+    let mut lines = header.map(|header| header.given).unwrap_or_default();
     let (parsable, quiet) = (given.flag("parsable"), given.flag("quiet"));
-    let mut given = given.over(SYNTAX.environment("SBATCH_")).over(lines);
+    let mut given = given.over(SYNTAX.environment("SBATCH_").or_variables("mem=SBATCH_MEM_PER_NODE"));
+    let (pbs, unread) = match given.flag("ignore-pbs") | lines.flag("ignore-pbs") {
+        true => Default::default(),
+        false => sbatch::pbs::read(&text),
+    };
+    let mut given = given.over(pbs).over(lines);
     let (waits, tests) = (given.flag("wait"), given.flag("test-only"));
     let quiet = quiet | given.flag("quiet");
     let parsable = parsable | given.flag("parsable");
     // In Slurm the controller reads the array, so a wrong one is a refusal and not a bad option.
-    if let Some(Err(problem)) = given.clone().take("array").map(|text| array::parse(&sbatch::without_brackets(&text))) {
+    if let Some(Err(problem)) = given.get("array").map(|text| array::parse(&sbatch::without_brackets(text))) {
         return Err(Failure::usage(
             "",
             format!("Batch job submission failed: Invalid job array specification: {problem}"),
@@ -55,14 +60,14 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let Ok(asked) = BatchRequest::new(&mut given, &script.name, Streams::Files).map_err(report) else {
         return Ok(BAD_OPTION);
     };
-    if let Some(remark) = given.remark().filter(|_| !quiet) {
+    for remark in given.remark().into_iter().chain(unread).filter(|_| !quiet) {
         tell!("sbatch: {remark}");
     }
     let built = build(asked, script, context).await?;
     built.notes.iter().filter(|_| !quiet).for_each(|note| tell!("sbatch: {note}"));
     let grid = context.grid()?;
     if tests {
-        return test(built, &grid, context).await;
+        return test("sbatch", built, context).await;
     }
     let job = send::send(built, None, &grid, context).await.map_err(|failure| match failure {
         Failure::Grid(client::Error::Refused(answer)) => {
@@ -120,12 +125,12 @@ pub async fn build(asked: BatchRequest, script: Script, context: &Context) -> Re
 }
 
 /// `--test-only`: prints the job's estimated start.
-async fn test(built: PreparedJob, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {
-    let plan = send::plan(&mut [built], &[], grid, context).await?.pop().unwrap_or_default();
+pub async fn test(program: &str, built: PreparedJob, context: &Context) -> Result<u8, Failure> {
+    let plan = send::plan(&mut [built], &[], &context.grid()?, context).await?.pop().unwrap_or_default();
     if !plan.infeasible.is_empty() {
         return Err(Failure::infeasible(format!("allocation failure: {}", plan.infeasible)));
     }
     let (fits, free) = (plan.workers_that_fit, plan.workers_free_now);
-    tell!("sbatch: Job could start on {fits} of {} workers, and on {free} of them now", plan.workers);
+    tell!("{program}: Job could start on {fits} of {} workers, and on {free} of them now", plan.workers);
     Ok(0)
 }

@@ -25,7 +25,7 @@ pub(super) const SYNTAX: Syntax = Syntax {
 
 /// Runs `scancel`. Jobs that have ended stay as they are.
 pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
-    let mut given = SYNTAX.parse(words)?;
+    let mut given = SYNTAX.parse(words)?.over(SYNTAX.environment("SCANCEL_"));
     let mut selectors = listing::selectors(given.words.iter().flat_map(|word| word.split(',')))?;
     let mut grace = None;
     if let Some(signal) = given.take("signal") {
@@ -38,6 +38,7 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     }
     let quiet = given.flag("quiet");
     let (names, partitions) = ([given.list("name"), given.list("jobname")].concat(), given.list("partition"));
+    let (accounts, nodes) = (given.list("account"), listing::nodes(&mut given, "nodelist")?);
     let mut users = given.list("user");
     let states = given.take("state");
     if given.flag("me") {
@@ -45,14 +46,13 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     }
     // All of a job is ended at once, its script and its steps.
     given.pass("batch full verbose ctld hurry");
-    if given.take("clusters").is_some_and(|names| !names.split(',').any(|name| ["all", "millgrid"].contains(&name))) {
-        given.decline("clusters");
-    }
+    given.pass_own_cluster();
     // Ignoring an unsupported filter would cancel too many jobs.
     if let Some(remark) = given.remark() {
         return Err(Failure::usage("", remark).hint("nothing was cancelled"));
     }
-    let filtered = !(names.is_empty() && partitions.is_empty() && users.is_empty() && states.is_none());
+    let filtered =
+        states.is_some() || [&names, &partitions, &users, &accounts, &nodes].iter().any(|list| !list.is_empty());
     if selectors.is_empty() && !filtered {
         return Err(Failure::usage("", "No job identification provided"));
     }
@@ -62,7 +62,7 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
         if users.is_empty() && selectors.is_empty() {
             users.push(crate::local::user::name());
         }
-        let whole = states.is_none() && selectors.is_empty();
+        let whole = states.is_none() && nodes.is_empty() && selectors.is_empty();
         let states = states.map_or(Ok(States::unended()), |states| States::parse(&states))?;
         let filter = Filter {
             selectors,
@@ -70,6 +70,8 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
             users,
             names,
             partitions,
+            accounts,
+            nodes,
             ended_since: Timestamp::now(),
             spread: false,
             reasons: false,

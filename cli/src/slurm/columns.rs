@@ -11,7 +11,7 @@ use proto::{
 use super::{
     layout::Field,
     listing::{Line, Part},
-    state,
+    state, wrapper,
 };
 use crate::{
     grammar::needs::DEFAULT_CPU_MILLI,
@@ -41,6 +41,7 @@ pub enum Column {
     Gpus,
     Id,
     Memory,
+    MemoryMib,
     MemoryUsed,
     Name,
     Nodes,
@@ -64,6 +65,13 @@ pub enum Column {
     Cluster,
     User,
     WorkDir,
+}
+
+impl Column {
+    /// The column that takes this one's place, given whether `--noconvert` is set.
+    pub fn unconverted(self, is_set: bool) -> Self {
+        if is_set && self == Self::Memory { Self::MemoryMib } else { self }
+    }
 }
 
 impl Field for Column {
@@ -236,6 +244,8 @@ pub fn value(line: &Line, column: Column, manner: ColumnStyle) -> String {
         }
         Column::Id => line.id(),
         Column::Memory => memory(resources.memory_mib),
+        Column::MemoryMib if resources.memory_mib == 0 => "0".to_owned(),
+        Column::MemoryMib => format!("{}M", resources.memory_mib),
         Column::MemoryUsed => {
             let most = line.tasks().iter().map(|task| task.max_memory_mib).max();
             most.map(|mib| format!("{}K", mib << 10)).unwrap_or_default()
@@ -273,10 +283,28 @@ pub fn value(line: &Line, column: Column, manner: ColumnStyle) -> String {
         }
         Column::User => line.user.clone(),
         Column::WorkDir => {
-            let directory = spec.and_then(|spec| spec.env.get("SLURM_SUBMIT_DIR").or(Some(&spec.chdir)));
-            directory.cloned().unwrap_or_default()
+            let recorded = line.variable(wrapper::WORK_DIR).or_else(|| line.variable("SLURM_SUBMIT_DIR"));
+            recorded.or_else(|| spec.map(|spec| spec.chdir.clone())).unwrap_or_default()
         }
     }
+}
+
+/// The key by which a column sorts: numbers, sizes and durations by their value, and all else as text.
+pub fn sort_key(line: &Line, column: Column) -> (i64, u64, String) {
+    let text = value(line, column.unconverted(true), ColumnStyle::Accounting);
+    match column {
+        Column::Id | Column::Number => (line.job.id as i64, line.task().map_or(u64::MAX, |task| task.index), text),
+        Column::Memory | Column::Elapsed | Column::TimeLeft | Column::TimeLimit => {
+            ((text == "UNLIMITED").into(), text.len() as u64, text)
+        }
+        _ if column.is_free_text() => (0, 0, text),
+        _ => (text.parse().unwrap_or_default(), 0, text),
+    }
+}
+
+/// The line with which `--long` begins.
+pub fn date_line() -> String {
+    jiff::ZonedDateTime::now().strftime("%a %b %d %H:%M:%S %Y").to_string()
 }
 
 /// A size in MiB, as Slurm writes it.

@@ -1,17 +1,19 @@
 //! The submitter's environment, which a batch job of Slurm has too: as a script for `sh`, that sets it on the worker.
 
 use std::{
+    collections::BTreeMap,
     env,
     ffi::{OsStr, OsString},
     os::unix::ffi::OsStrExt,
 };
 
 use proto::secrets::is_variable;
+use serde::{Deserialize, Serialize};
 
 use crate::grammar::Malformed;
 
 /// The variables that are passed to the job: the value of `--export`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Export {
     all: bool,
     /// Variables by name; one without a value takes the submitter's.
@@ -22,9 +24,20 @@ impl Export {
     /// `ALL`, `NONE`, `ALL,A=1,B`, `A,B`.
     pub fn parse(text: &str) -> Result<Self, Malformed> {
         let mut export = Self { all: false, named: Vec::new() };
-        for part in text.split(',').filter(|part| !part.is_empty()) {
+        // As in Slurm, quotes protect commas and stay in the value.
+        let (mut quote, mut previous) = (None, ',');
+        let separates = |letter: char| {
+            match quote {
+                None if previous == '=' && matches!(letter, '"' | '\'') => quote = Some(letter),
+                Some(open) if letter == open => quote = None,
+                _ => {}
+            }
+            previous = letter;
+            letter == ',' && quote.is_none()
+        };
+        for part in text.split(separates).filter(|part| !part.is_empty()) {
             let (name, value) = part.split_once('=').map_or((part, None), |(name, value)| (name, Some(value)));
-            match part {
+            match part.to_ascii_uppercase().as_str() {
                 "ALL" => export.all = true,
                 "NONE" | "NIL" => {}
                 _ if is_variable(name) => export.named.push((name.to_owned(), value.map(str::to_owned))),
@@ -32,6 +45,22 @@ impl Export {
             }
         }
         Ok(export)
+    }
+
+    /// Turns the environment of `srun` into that of a step. With `ALL`, Slurm lets a variable that is set keep its value.
+    pub fn apply(&self, variables: &mut BTreeMap<OsString, OsString>) {
+        let is_named = |name: &OsStr| self.named.iter().any(|(one, value)| name == one.as_str() && value.is_none());
+        variables.retain(|name, value| {
+            let is_needed = name == "PATH" || name == "TMPDIR" || stays(name) || belongs_to_node(name, value);
+            self.all || is_needed || is_named(name) || belongs_to_job(name, value)
+        });
+        for (name, value) in &self.named {
+            if let Some(value) = value
+                && !(self.all && variables.contains_key(OsStr::new(name)))
+            {
+                variables.insert(name.into(), value.into());
+            }
+        }
     }
 }
 
@@ -50,11 +79,11 @@ fn stays(name: &OsStr) -> bool {
 }
 
 /// The variables by which the worker tells each node of a multi-node job its own rank and devices.
-const NODE_VARIABLES: [&str; 7] =
-    ["RANK", "PET_NODE_RANK", "CUDA_VISIBLE_DEVICES", "USER", "LOGNAME", "SLURM_TASK_PID", "PWD"];
+const NODE_VARIABLES: [&str; 8] =
+    ["RANK", "NODE_RANK", "PET_NODE_RANK", "CUDA_VISIBLE_DEVICES", "USER", "LOGNAME", "SLURM_TASK_PID", "PWD"];
 /// The variables, and prefixes of variables, by which the worker describes a multi-node job to PyTorch and MPI.
-const JOB_VARIABLES: [&str; 7] =
-    ["WORLD_SIZE", "MASTER_ADDR", "MASTER_PORT", "PET_", "OMPI_MCA_", "PRTE_MCA_", "HYDRA_"];
+const JOB_VARIABLES: [&str; 8] =
+    ["WORLD_SIZE", "LOCAL_RANK", "MASTER_ADDR", "MASTER_PORT", "PET_", "OMPI_MCA_", "PRTE_MCA_", "HYDRA_"];
 
 /// Whether a variable of this process would be wrong on another node of its job.
 pub fn belongs_to_node(name: &OsStr, value: &OsStr) -> bool {
@@ -72,18 +101,16 @@ fn belongs_to_job(name: &OsStr, value: &OsStr) -> bool {
 
 /// The script. It ends with a function, `slurm_start`, which becomes the program that it is given.
 pub fn script(export: &Export) -> Vec<u8> {
-    let mut variables: Vec<(OsString, OsString)> = Vec::new();
+    // Equal environments are stored once, whatever order they had.
+    let mut variables = BTreeMap::new();
     if export.all {
         variables.extend(env::vars_os().filter(|(name, value)| !stays(name) && !belongs_to_job(name, value)));
     }
     for (name, value) in &export.named {
         let value = value.clone().map(OsString::from).or_else(|| env::var_os(name));
-        variables.retain(|(known, _)| known != name.as_str());
         variables.extend(value.map(|value| (OsString::from(name), value)));
     }
-    // Equal environments are stored once, whatever order they had.
-    variables.sort();
-    write(&variables)
+    write(&Vec::from_iter(variables))
 }
 
 fn write(variables: &[(OsString, OsString)]) -> Vec<u8> {

@@ -23,6 +23,7 @@ use crate::{
         selector::{JobRef, Selector},
         slurm,
     },
+    submission::sbatch::{self, OptionError, getopt::ParsedArgs},
     tracking::targets::{ACTIVE_STATES, FINAL_STATES},
     view::times::moment,
 };
@@ -53,6 +54,10 @@ pub struct Filter {
     pub names: Vec<String>,
     /// Partitions; empty: all.
     pub partitions: Vec<String>,
+    /// Accounts; empty: all.
+    pub accounts: Vec<String>,
+    /// Workers, of which a line must have one; empty: all.
+    pub nodes: Vec<String>,
     /// Jobs that ended before this time are left out.
     pub ended_since: Timestamp,
     /// A line for each waiting element, too.
@@ -123,6 +128,12 @@ impl Line {
         }
     }
 
+    /// A variable that the job was submitted with.
+    pub fn variable(&self, name: &str) -> Option<String> {
+        let text = self.job.spec.as_ref()?.env.get(name)?;
+        Some(proto::template::expand(text, |_| None).map_or_else(|_| text.clone(), |text| text.to_string()))
+    }
+
     /// The line's Slurm state.
     pub fn state(&self) -> State {
         match &self.part {
@@ -138,6 +149,11 @@ pub fn selectors(ids: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Vec<S
     ids.into_iter().map(|id| slurm::selector(id.as_ref()).map_err(|problem| Failure::usage("", problem))).collect()
 }
 
+/// Takes an option that lists nodes.
+pub fn nodes(given: &mut ParsedArgs, option: &'static str) -> Result<Vec<String>, Failure> {
+    Ok(sbatch::read(given, option, sbatch::hosts).map_err(OptionError::into_failure)?.unwrap_or_default())
+}
+
 /// All lines, by the jobs' numbers.
 pub async fn lines(grid: &client::Grid, filter: &Filter) -> Result<Vec<Line>, Failure> {
     let (own, me) = (crate::local::user::name(), caller(grid).await);
@@ -150,6 +166,7 @@ pub async fn lines(grid: &client::Grid, filter: &Filter) -> Result<Vec<Line>, Fa
         let among = |list: &[String], word: &str| list.is_empty() || list.iter().any(|one| one == word);
         among(&filter.names, &job.name)
             && among(&filter.partitions, &job.queue)
+            && among(&filter.accounts, job.labels.get("account").map_or("", String::as_str))
             && (among(&filter.users, &user(job)) || among(&filter.users, &job.owner))
     };
     let chosen: Vec<_> = chosen.into_iter().filter(wanted).collect();
@@ -163,7 +180,10 @@ pub async fn lines(grid: &client::Grid, filter: &Filter) -> Result<Vec<Line>, Fa
     while let Some((job, parts)) = found.try_next().await? {
         let user = user(&job);
         let line = |part| Line { job: job.clone(), part, user: user.clone(), reason: "None" };
-        lines.extend(parts.into_iter().map(line).filter(|line| filter.states.contain(line.state())));
+        let is_there = |line: &Line| {
+            filter.nodes.is_empty() || line.tasks().iter().any(|task| filter.nodes.contains(&task.worker))
+        };
+        lines.extend(parts.into_iter().map(line).filter(is_there).filter(|line| filter.states.contain(line.state())));
         if lines.len() > MAX_LINES {
             return Err(Failure::usage("", format!("more than {MAX_LINES} lines; name jobs, or elements: 42_[0-999]")));
         }

@@ -4,11 +4,16 @@ use std::collections::BTreeMap;
 
 use proto::v1::{Queue, Worker, WorkerState};
 
-use super::layout::{self, Cell, Field, Letters};
+use super::{
+    columns,
+    layout::{self, Cell, Field, Letters},
+    listing,
+};
 use crate::{
     connection::context::Context,
     failure::Failure,
     submission::sbatch::{GPU_MODEL_LABEL, getopt::Syntax},
+    view::output,
 };
 
 pub(super) const SYNTAX: Syntax = Syntax {
@@ -21,6 +26,8 @@ pub(super) const SYNTAX: Syntax = Syntax {
 /// The usual formats, behind a first column that is as wide as its names.
 const FORMAT: &str = " %.5a %.10l %.6D %.6t %N";
 const BY_NODE: &str = " %.6D %.9P %6t";
+const LONG: &str = " %.5a %.10l %.10s %.4r %.8h %.10g %.6D %.11T %N";
+const LONG_BY_NODE: &str = " %.6D %.9P %.11T %4c %.8z %.6m %.8d %.6w %.8f %20E";
 const SUMMARY: &str = " %.5a %.10l %.16F %N";
 
 /// A queue, and workers of one state.
@@ -32,22 +39,24 @@ struct Row<'a> {
 
 /// Runs `sinfo`.
 pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
-    let mut given = SYNTAX.parse(words)?;
+    let mut given = SYNTAX.parse(words)?.or_variables("partition=SINFO_PARTITION sort=SINFO_SORT");
     let (by_node, summary) = (given.flag("Node"), given.flag("summarize"));
-    let usual = if by_node {
-        BY_NODE
-    } else if summary {
-        SUMMARY
-    } else {
-        FORMAT
+    let (long, exact) = (given.flag("long"), given.flag("exact"));
+    let usual = match (by_node, long) {
+        (true, true) => LONG_BY_NODE,
+        (true, false) => BY_NODE,
+        _ if summary => SUMMARY,
+        (false, true) => LONG,
+        (false, false) => FORMAT,
     };
     let named = given.take("Format").map(|names| as_letters(&names)).transpose()?;
     let format = given.take("format").or(named).or_else(|| std::env::var("SINFO_FORMAT").ok());
     let headers = !given.flag("noheader");
     let partitions = given.take("partition");
     let states = given.take("states").map(|states| states.to_ascii_lowercase());
-    let nodes = given.take("nodes");
-    given.finish("sinfo", "all exact hide local long noconvert verbose");
+    let nodes = listing::nodes(&mut given, "nodes")?;
+    given.pass_own_cluster();
+    given.finish("sinfo", "all hide local noconvert verbose");
     let among =
         |list: &Option<String>, word: &str| list.as_ref().is_none_or(|list| list.split(',').any(|one| one == word));
     // `alloc` is `allocated`, too.
@@ -61,6 +70,9 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
         false => format!("%{}P", queues.iter().map(|queue| queue.name.len()).fold(9, usize::max)),
     };
     let letters = Letters::parse(&format.unwrap_or(first + usual), column)?;
+    if headers && long {
+        output::line(&columns::date_line())?;
+    }
     if headers {
         letters.line(|letter| header(letter).to_owned())?;
     }
@@ -70,13 +82,16 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let shows = |wanted: &str| letters.columns().any(|letter| wanted.contains(letter));
     for queue in queues.iter().filter(|queue| among(&partitions, &queue.name)) {
         let mut groups: BTreeMap<_, Vec<&Worker>> = BTreeMap::new();
-        for worker in workers.iter().filter(|worker| among(&nodes, &worker.name) && in_state(worker)) {
-            let name = if by_node { worker.name.as_str() } else { "" };
-            let kind = (gpus(worker).filter(|_| shows("G")), features(worker).filter(|_| shows("fb")));
+        for worker in
+            workers.iter().filter(|worker| (nodes.is_empty() || nodes.contains(&worker.name)) && in_state(worker))
+        {
+            let size = worker.capacity.filter(|_| exact && shows("cm")).map(|all| (all.cpu_milli, all.memory_mib));
+            let name = if by_node || shows("n") { worker.name.as_str() } else { "" };
+            let kind = (gpus(worker).filter(|_| shows("G")), features(worker).filter(|_| shows("fb")), size);
             groups.entry((if whole { "" } else { state(worker) }, name, kind)).or_default().push(worker);
         }
-        if groups.is_empty() {
-            groups.insert(("n/a", "", (None, None)), Vec::new());
+        if groups.is_empty() && !by_node {
+            groups.insert(("n/a", "", (None, None, None)), Vec::new());
         }
         for ((state, ..), workers) in groups {
             let row = Row { queue, state, workers };
@@ -105,7 +120,7 @@ impl Field for char {
 }
 
 /// The letters and the long names of the columns, with their headers.
-const COLUMNS: [(char, &str, &str); 30] = [
+const COLUMNS: [(char, &str, &str); 32] = [
     ('a', "available", "AVAIL"),
     ('A', "nodeai", "NODES(A/I)"),
     ('b', "features_act", "ACTIVE_FEATURES"),
@@ -119,6 +134,7 @@ const COLUMNS: [(char, &str, &str); 30] = [
     ('F', "nodeaiot", "NODES(A/I/O/T)"),
     ('g', "groups", "GROUPS"),
     ('G', "gres", "GRES"),
+    ('h', "oversubscribe", "OVERSUBSCRIBE"),
     ('l', "time", "TIMELIMIT"),
     ('L', "defaulttime", "DEFAULTTIME"),
     ('m', "memory", "MEMORY"),
@@ -127,6 +143,7 @@ const COLUMNS: [(char, &str, &str); 30] = [
     ('O', "cpusload", "CPU_LOAD"),
     ('p', "prioritytier", "PRIO_TIER"),
     ('P', "partition", "PARTITION"),
+    ('r', "root", "ROOT"),
     ('R', "partitionname", "PARTITION"),
     ('s', "size", "JOB_SIZE"),
     ('t', "statecompact", "STATE"),
@@ -206,7 +223,10 @@ impl Row<'_> {
                 format!("{}/{free}/0/{all}", all.saturating_sub(free))
             }
             'z' => format!("{}:1:1", self.value('X')),
-            'Y' | 'Z' | 'p' | 's' | 'w' => "1".to_owned(),
+            'h' => "NO".to_owned(),
+            'r' => "no".to_owned(),
+            's' => "1-infinite".to_owned(),
+            'Y' | 'Z' | 'p' | 'w' => "1".to_owned(),
             'd' => (least(|capacity| capacity.scratch_gib) * 1024).to_string(),
             'e' => self
                 .workers

@@ -1,6 +1,6 @@
 //! `squeue`: pending and running jobs.
 
-use std::time::Duration;
+use std::{cmp::Reverse, time::Duration};
 
 use jiff::Timestamp;
 
@@ -10,7 +10,12 @@ use super::{
     listing::{self, Filter, Line},
     state::{self, States},
 };
-use crate::{connection::context::Context, failure::Failure, submission::sbatch::getopt::Syntax, view::output};
+use crate::{
+    connection::context::Context,
+    failure::Failure,
+    submission::sbatch::getopt::{ParsedArgs, Syntax},
+    view::output,
+};
 
 pub(super) const SYNTAX: Syntax = Syntax {
     program: "squeue",
@@ -20,6 +25,9 @@ pub(super) const SYNTAX: Syntax = Syntax {
         reservation,R= sibling sort,S= start states,t= steps,s? users,u= verbose,v",
 };
 
+/// The variables that stand for options.
+const VARIABLES: &str = "account=SQUEUE_ACCOUNT array=SQUEUE_ARRAY Format=SQUEUE_FORMAT2 licenses=SQUEUE_LICENSES \
+    name=SQUEUE_NAMES partition=SQUEUE_PARTITION qos=SQUEUE_QOS sort=SQUEUE_SORT states=SQUEUE_STATES users=SQUEUE_USERS";
 const FORMAT: &str = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R";
 const LONG: &str = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R";
 const START: &str = "%.18i %.9P %.8j %.8u %.2t %.19S %.6D %R";
@@ -40,11 +48,12 @@ impl layout::Field for (Column, &'static str) {
 
 /// Runs `squeue`.
 pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
-    let mut given = SYNTAX.parse(words)?;
+    let mut given = SYNTAX.parse(words)?.without_words()?.or_variables(VARIABLES);
     let selectors = listing::selectors(given.list("jobs"))?;
     let start = given.flag("start");
     let states = match given.take("states") {
         Some(states) => States::parse(&states)?,
+        None if start => States::parse(state::PENDING.code)?,
         None => States::unended(),
     };
     let long = given.flag("long");
@@ -69,8 +78,11 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     }
     let spread = given.flag("array") | given.flag("array-unique");
     let headers = !given.flag("noheader");
+    let (accounts, nodes) = (given.list("account"), listing::nodes(&mut given, "nodelist")?);
+    let (order, in_mib) = (order(&mut given), given.flag("noconvert"));
+    given.pass_own_cluster();
     // These options change nothing: all visible jobs are always shown, in their current state.
-    given.finish("squeue", "all local hide noconvert only-job-state verbose");
+    given.finish("squeue", "all local hide only-job-state verbose");
     let now = Timestamp::now();
     let filter = Filter {
         ended_since: now.checked_sub(ENDED_JOB_WINDOW).unwrap_or(now),
@@ -80,6 +92,8 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
         users,
         names,
         partitions,
+        accounts,
+        nodes,
         spread,
     };
     let mut lines = listing::lines(&context.grid()?, &filter).await?;
@@ -87,18 +101,48 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
         return Err(Failure::usage("", "Invalid job id specified"));
     }
     lines.sort_by_key(|line| line.state() != state::PENDING);
+    for (column, descends) in order.into_iter().rev() {
+        match descends {
+            true => lines.sort_by_cached_key(|line| Reverse(columns::sort_key(line, column))),
+            false => lines.sort_by_cached_key(|line| columns::sort_key(line, column)),
+        }
+    }
+    if headers && long {
+        output::line(&columns::date_line())?;
+    }
     if headers {
         table.line(|(_, header)| header.to_owned())?;
     }
-    lines
-        .iter()
-        .try_for_each(|line: &Line| table.line(|(column, _)| columns::value(line, column, ColumnStyle::Queue)))?;
+    lines.iter().try_for_each(|line: &Line| {
+        table.line(|(column, _)| columns::value(line, column.unconverted(in_mib), ColumnStyle::Queue))
+    })?;
     Ok(0)
 }
 
 async fn exists(context: &Context, filter: &Filter) -> Result<bool, Failure> {
-    let all = Filter { states: States::ALL, reasons: false, ..filter.clone() };
+    let all = Filter {
+        states: States::ALL,
+        reasons: false,
+        accounts: Vec::new(),
+        nodes: Vec::new(),
+        users: Vec::new(),
+        names: Vec::new(),
+        partitions: Vec::new(),
+        ..filter.clone()
+    };
     Ok(!listing::lines(&context.grid()?, &all).await?.is_empty())
+}
+
+/// The columns of `--sort=P,-i`, each with whether it descends.
+fn order(given: &mut ParsedArgs) -> Vec<(Column, bool)> {
+    let key = |key: &String| {
+        let letter = key.trim_start_matches(['+', '-']).replace('p', "Q").parse().ok()?;
+        Some((by_letter(letter)?.0, key.starts_with('-')))
+    };
+    given.list("sort").iter().map(key).collect::<Option<_>>().unwrap_or_else(|| {
+        given.decline("sort");
+        Vec::new()
+    })
 }
 
 fn by_letter(letter: char) -> Option<(Column, &'static str)> {

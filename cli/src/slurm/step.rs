@@ -4,7 +4,9 @@ mod layout;
 mod mpi;
 mod processes;
 mod remote;
+mod settings;
 mod streams;
+mod variables;
 
 use std::{env, net::IpAddr, process::Command};
 
@@ -14,6 +16,7 @@ pub use self::remote::on_first_node;
 use self::{
     layout::{Allocation, Layout},
     processes::Member,
+    settings::Settings,
 };
 use super::{
     batch::{self, BatchRequest, Script, Streams},
@@ -23,9 +26,10 @@ use crate::{
     commands::run,
     connection::context::Context,
     failure::Failure,
+    grammar::slurm,
     submission::sbatch::{
+        OptionError,
         getopt::{ParsedArgs, Syntax},
-        variables::per_node,
     },
     terminal::tell,
 };
@@ -54,9 +58,13 @@ pub(super) const SYNTAX: Syntax = Syntax {
 
 /// Options that are ignored within a job. Most divide its resources among steps, but here each step may use all of the
 /// job's resources.
-const IGNORED_STEP_OPTIONS: &str = "cpu-bind cpus-per-task cpu-freq exact exclusive gpu-bind gpus gpus-per-node \
-    gpus-per-task gres hint job-name jobid mem mem-bind mem-per-cpu \
-    overcommit overlap quiet threads-per-core unbuffered verbose wait";
+const IGNORED_STEP_OPTIONS: &str = "cpu-bind cpu-freq exact exclusive gpus gpus-per-node gres hint mem mem-bind mem-per-cpu \
+    overcommit overlap quiet threads-per-core unbuffered verbose";
+/// The variables that stand for a step's options.
+const VARIABLES: &str = "chdir=SLURM_WORKING_DIR cpus-per-task=SRUN_CPUS_PER_TASK distribution=SLURM_DISTRIBUTION \
+    error=SLURM_STDERRMODE export=SLURM_EXPORT_ENV export=SRUN_EXPORT_ENV gpus-per-task=SLURM_GPUS_PER_TASK \
+    input=SLURM_STDINMODE kill-on-bad-exit=SLURM_KILL_BAD_EXIT label=SLURM_LABELIO mpi=SLURM_MPI_TYPE \
+    open-mode=SLURM_OPEN_MODE output=SLURM_STDOUTMODE time=SLURM_TIMELIMIT wait=SLURM_WAIT";
 
 /// The result of trying to run a step.
 pub enum StepOutcome {
@@ -81,6 +89,8 @@ struct Step {
     directory: Option<String>,
     /// The caller's variables, for processes that don't inherit them.
     environment: remote::Variables,
+    #[serde(default)]
+    settings: Settings,
 }
 
 /// Runs a step, if this is the task of a job that `sbatch` or `srun` submitted, or a node of a multi-node job.
@@ -92,18 +102,26 @@ pub fn inside(words: Vec<String>) -> Result<StepOutcome, Failure> {
     let code = match words.as_slice() {
         [flag] if flag == remote::FLAG => remote::serve()?,
         [flag, step] if flag == mpi::FLAG => mpi::serve(step)?,
-        _ => start(SYNTAX.parse(words)?)?,
+        _ => start(SYNTAX.parse(words)?.or_variables(VARIABLES))?,
     };
     Ok(StepOutcome::Ended(code))
 }
 
 fn start(mut given: ParsedArgs) -> Result<u8, Failure> {
     let command = command(&mut given)?;
+    let settings = Settings::take(&mut given).map_err(OptionError::into_failure)?;
     let allocation = Allocation::of_environment();
     // The locks mark the step's nodes as busy until it ends.
     let (layout, locks) = allocation.place(&mut given)?;
-    let mut step = Step::new(command, layout, &mut given);
-    let mpi = given.take("mpi").or_else(|| env::var("SLURM_MPI_TYPE").ok());
+    if given.flag("test-only") {
+        tell!("srun: the step could start now");
+        return Ok(0);
+    }
+    if settings.leaves_gpus(&given, &layout) {
+        tell!("srun: warning: concurrent steps share the job's GPUs; set {} for each", variables::DEVICES);
+    }
+    let mut step = Step::new(command, layout, settings, &mut given);
+    let mpi = given.take("mpi");
     given.finish("srun", IGNORED_STEP_OPTIONS);
     if let Some(mpiexec) = mpi::launcher(&step, mpi.as_deref())? {
         step.layout.cyclic = false;
@@ -117,27 +135,27 @@ fn start(mut given: ParsedArgs) -> Result<u8, Failure> {
             members.push(remote::member(&step, position)?);
         }
     }
-    let is_spread = members.iter().any(|member| matches!(member, Member::Launcher { .. }));
+    let broadcasts = !matches!(members.as_slice(), [Member::Rank(_)]);
     match members.as_slice() {
         [Member::Rank(rank)] if locks.is_empty() => processes::run_one(&step, *rank),
-        _ => processes::supervise(&step, members, is_spread),
+        _ => processes::supervise(&step, members, broadcasts),
     }
 }
 
 impl Step {
-    fn new(command: Vec<String>, layout: Layout, given: &mut ParsedArgs) -> Self {
+    fn new(command: Vec<String>, layout: Layout, settings: Settings, given: &mut ParsedArgs) -> Self {
         let mut file = |name: &str| match given.take(name).unwrap_or_default() {
             name if name == "all" => String::new(),
             name if name == "none" => "/dev/null".to_owned(),
             name => name,
         };
         let (output, error, input) = (file("output"), file("error"), file("input"));
-        let mode = given.take("open-mode").or_else(|| env::var(OPEN_MODE).ok());
-        let kill = given.take("kill-on-bad-exit").or_else(|| env::var("SLURM_KILL_BAD_EXIT").ok());
+        let mode = given.take("open-mode");
+        let kill = given.take("kill-on-bad-exit");
         Self {
             command,
             layout,
-            error: if error.is_empty() { output.clone() } else { error },
+            error: if error.is_empty() && settings.only[1].is_none() { output.clone() } else { error },
             output,
             input,
             append: mode.is_some_and(|mode| mode.starts_with('a')),
@@ -145,43 +163,18 @@ impl Step {
             kill_on_bad_exit: kill.is_some_and(|value| value != "0"),
             directory: given.take("chdir"),
             environment: Vec::new(),
+            settings,
         }
     }
 
     /// One of its processes, without its files.
     fn process(&self, rank: u32) -> Command {
         let mut command = Command::new(&self.command[0]);
-        command.args(&self.command[1..]).envs(self.environment.iter().cloned()).envs(self.variables(rank));
+        command.args(&self.command[1..]).env_clear().envs(variables::of_rank(self, rank));
         if let Some(directory) = &self.directory {
             command.current_dir(directory);
         }
         command
-    }
-
-    /// The environment of one of its processes.
-    fn variables(&self, rank: u32) -> Vec<(&'static str, String)> {
-        let Layout { nodes, count, .. } = &self.layout;
-        let (position, local) = self.layout.locate(rank);
-        let ranks: Vec<String> = self.layout.ranks(position).map(|rank| rank.to_string()).collect();
-        let names: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
-        let shares = per_node(u64::from(*count), nodes.len() as u64);
-        vec![
-            ("SLURM_PROCID", rank.to_string()),
-            ("SLURM_LOCALID", local.to_string()),
-            ("SLURM_NODEID", position.to_string()),
-            ("SLURMD_NODENAME", self.layout.name(rank).to_owned()),
-            ("SLURM_GTIDS", ranks.join(",")),
-            ("SLURM_NNODES", nodes.len().to_string()),
-            ("SLURM_NTASKS", count.to_string()),
-            ("SLURM_NPROCS", count.to_string()),
-            ("SLURM_TASKS_PER_NODE", shares.clone()),
-            ("SLURM_STEP_ID", "0".to_owned()),
-            ("SLURM_STEPID", "0".to_owned()),
-            ("SLURM_STEP_NODELIST", names.join(",")),
-            ("SLURM_STEP_NUM_NODES", nodes.len().to_string()),
-            ("SLURM_STEP_NUM_TASKS", count.to_string()),
-            ("SLURM_STEP_TASKS_PER_NODE", shares),
-        ]
     }
 
     /// The name of a file of one process.
@@ -192,7 +185,8 @@ impl Step {
             'A' => env::var("SLURM_ARRAY_JOB_ID").unwrap_or_else(|_| variable("SLURM_JOB_ID")),
             'a' => env::var("SLURM_ARRAY_TASK_ID").unwrap_or_else(|_| "4294967294".to_owned()),
             'j' => variable("SLURM_JOB_ID"),
-            'J' => format!("{}.0", variable("SLURM_JOB_ID")),
+            'J' => format!("{}.{}", variable("SLURM_JOB_ID"), self.settings.id),
+            's' => self.settings.id.to_string(),
             'N' if node.parse::<IpAddr>().is_ok() => node.to_owned(),
             'N' => node.split('.').next().unwrap_or_default().to_owned(),
             'n' => self.layout.locate(rank).0.to_string(),
@@ -212,6 +206,11 @@ fn command(given: &mut ParsedArgs) -> Result<Vec<String>, Failure> {
         )
         .hint("`millgrid logs -f` shows what a task writes"));
     }
+    let is_own = |id: &String| ["SLURM_JOB_ID", "MILLGRID_JOB_ID"].iter().any(|name| env::var(name).as_ref() == Ok(id));
+    if let Some(id) = given.take("jobid").filter(|id| !is_own(id)) {
+        return Err(Failure::usage("", format!("--jobid={id}: a step can only be started from within its job"))
+            .hint(format!("run a command there with `millgrid task exec {} -- COMMAND`", id.replace('_', "."))));
+    }
     let command = std::mem::take(&mut given.words);
     if command.is_empty() {
         return Err(Failure::usage("", "must supply remote command"));
@@ -221,26 +220,37 @@ fn command(given: &mut ParsedArgs) -> Result<Vec<String>, Failure> {
 
 /// Submits the command as a job, mirrors what it writes, and exits as it does.
 pub async fn outside(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
-    let mut given = SYNTAX.parse(words)?.over(SYNTAX.environment("SRUN_")).over(SYNTAX.environment("SLURM_"));
+    let given = SYNTAX.parse(words)?.or_variables(VARIABLES).or_variables("mem=SLURM_MEM_PER_NODE nodes=SLURM_NNODES");
+    let mut given = given.over(SYNTAX.environment("SRUN_")).over(SYNTAX.environment("SLURM_"));
     let arguments = command(&mut given)?;
     let name = arguments[0].rsplit('/').next().unwrap_or_default().to_owned();
     let mut passed = Vec::from_iter(given.flag("label").then(|| "--label".to_owned()));
-    for option in ["mpi", "distribution", "kill-on-bad-exit"] {
+    for option in ["mpi", "distribution", "kill-on-bad-exit", "wait"] {
         passed.extend(given.take(option).map(|value| format!("--{option}={value}")));
     }
-    let asked = BatchRequest::new(&mut given, &name, Streams::Mirrored)?;
+    let (tests, signal) = (given.flag("test-only"), given.get("signal").and_then(|text| slurm::signal(text).ok()));
+    let mut asked = BatchRequest::new(&mut given, &name, Streams::Mirrored)?;
     given.finish("srun", "unbuffered quiet verbose cpu-bind");
     // Several processes are a step of their own, which needs this program on the worker too.
     let body = match asked.processes {
         1 if !passed.iter().any(|word| word == "--label") => {
+            asked.surroundings.warning = signal.map(|signal| (signal.seconds, signal.name));
             "#!/bin/sh\nexport SLURM_NTASKS=1 SLURM_NPROCS=1\nexec \"$@\"\n".to_owned()
         }
         count => {
+            let setup = &mut asked.surroundings;
+            let files = [("output", &mut setup.output), ("error", &mut setup.error), ("input", &mut setup.input)];
+            if files.iter().any(|(_, name)| !streams::is_shared(name)) {
+                passed.extend(files.map(|(option, name)| format!("--{option}={}", std::mem::take(name))));
+            }
             let passed = shlex::try_join(passed.iter().map(String::as_str)).unwrap_or_default();
             format!("#!/bin/sh\nexec srun --ntasks={count} {passed} \"$@\"\n")
         }
     };
     let built = batch::build(asked, Script { name, body: body.into_bytes(), arguments }, context).await?;
     built.notes.iter().for_each(|note| tell!("srun: {note}"));
+    if tests {
+        return batch::test("srun", built, context).await;
+    }
     run::mirror(built, None, true, context).await
 }

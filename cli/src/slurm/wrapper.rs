@@ -29,6 +29,14 @@ pub struct ScriptSetup {
     pub requeue: bool,
 }
 
+/// The variable in which a job records its directory for `scontrol` and `squeue`.
+pub const WORK_DIR: &str = "SLURM_JOB_WORK_DIR";
+/// The variable that records [`ScriptSetup::output`].
+pub const STDOUT: &str = "SLURM_JOB_STDOUT";
+/// The variable that records [`ScriptSetup::error`].
+pub const STDERR: &str = "SLURM_JOB_STDERR";
+/// The variable that records [`ScriptSetup::input`].
+pub const STDIN: &str = "SLURM_JOB_STDIN";
 /// The variable with the path of the file by which a script requests a requeue.
 pub const REQUEUE: &str = "SLURM_REQUEUE_FILE";
 /// The exit code that makes the grid restart the task.
@@ -71,14 +79,17 @@ impl ScriptSetup {
             lines.push(
                 "  echo \"slurm: the output is in $slurm_output${slurm_error:+ and $slurm_error}\" >&2".to_owned(),
             );
-            lines.push(format!("  exec {write}\"$slurm_output\" 2>&1"));
-            lines.push(format!("  [ -z \"$slurm_error\" ] || exec 2{write}\"$slurm_error\""));
+            // As in Slurm, each start empties the files, and jobs that share one append to it.
+            lines.push(format!("  exec {write}\"$slurm_output\" >>\"$slurm_output\" 2>&1"));
+            lines.push(format!("  [ -z \"$slurm_error\" ] || exec 2{write}\"$slurm_error\" 2>>\"$slurm_error\""));
             lines.push("else".to_owned());
             lines.push(
                 "  echo \"slurm: $slurm_output can't be written on this worker: the output is in the grid's log\" >&2"
                     .to_owned(),
             );
             lines.push("fi".to_owned());
+        } else if !self.error.is_empty() {
+            lines.push(format!("! slurm_writes {0} || exec 2{write}{0}", file(&self.error)));
         }
         if self.warning.is_none() && !self.requeue {
             lines.push("slurm_start \"$slurm_script\" \"$@\"".to_owned());
@@ -89,7 +100,7 @@ impl ScriptSetup {
     }
 
     /// Starts the script as a child, to send it a signal before its time is over, and to end in its stead. The grid's own
-    /// signals reach it without this shell's help.
+    /// signals reach it without this shell's help. A child in the background needs its input, SIGINT and SIGQUIT restored.
     fn beside(&self) -> String {
         let timer = self.warning.as_ref().map(|(seconds, signal)| {
             format!(
@@ -101,9 +112,10 @@ impl ScriptSetup {
         });
         format!(
             "export {REQUEUE}=\"$slurm_own/slurm_requeue\"\n\
-             slurm_start \"$slurm_script\" \"$@\" &\nslurm_child=$!\n\
-             slurm_hurry() {{\n  sleep {REQUEUE_GRACE_SECONDS}\n  \
-             until [ -e \"${REQUEUE}\" ]; do sleep 1; done\n  kill -KILL $slurm_child\n}}\n\
+             slurm_env='env --default-signal=INT,QUIT'; $slurm_env true 2>/dev/null || slurm_env=\n\
+             {{ slurm_start $slurm_env \"$slurm_script\" \"$@\" <&9 9<&- & }} 9<&0\nslurm_child=$!\n\
+             slurm_hurry() {{\n  slurm_left={REQUEUE_GRACE_SECONDS}\n  while kill -0 $slurm_child; do\n    \
+             [ $((slurm_left -= 1)) -ge 0 ] || [ ! -e \"${REQUEUE}\" ] || kill -KILL $slurm_child\n    sleep 1\n  done\n}}\n\
              trap 'slurm_hurry >/dev/null 2>&1 &' TERM\n{}\
              wait $slurm_child; slurm_code=$?\n\
              while kill -0 $slurm_child 2>/dev/null; do wait $slurm_child; slurm_code=$?; done\n\

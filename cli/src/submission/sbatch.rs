@@ -2,6 +2,7 @@
 
 pub mod getopt;
 mod header;
+pub mod pbs;
 mod placement;
 mod request;
 mod shape;
@@ -10,7 +11,7 @@ pub mod variables;
 pub use self::{
     header::{Header, SYNTAX},
     placement::Placement,
-    request::{OptionError, Request, read, without_brackets},
+    request::{OptionError, Request, hosts, read, without_brackets},
     shape::{GPU_MODEL_LABEL, Shape},
 };
 use super::options::Options;

@@ -1,8 +1,10 @@
 #!/bin/bash
-# Rewrites transcript.txt with the answers of Debian 12's Slurm. Needs root, and a folder for the packages: record.sh FOLDER
+# Rewrites a transcript with the answers of Debian 12's Slurm. Needs root, and a folder for the packages:
+# record.sh FOLDER [options.txt]
 # Nothing is installed: they are laid over /usr in namespaces that have no network and end with this script.
 set -eu
 here=$(dirname "$(realpath "$0")")
+transcript=${2:-transcript.txt}
 mkdir -p "$1/debs/partial" && cd "$1"
 if [[ ! -d root ]]; then
   apt-get -qq install --download-only --no-install-recommends -o Dir::Cache::archives="$PWD/debs" \
@@ -10,7 +12,7 @@ if [[ ! -d root ]]; then
   for package in debs/*.deb; do dpkg-deb --extract "$package" unpacking; done
   mv unpacking root
 fi
-[[ $$ == 1 ]] || exec unshare --net --uts --pid --fork --kill-child --mount-proc "$here/record.sh" .
+[[ $$ == 1 ]] || exec unshare --net --uts --pid --fork --kill-child --mount-proc "$here/record.sh" . "$transcript"
 
 mount -t overlay overlay -o lowerdir=root/usr:/usr /usr
 mount -t tmpfs tmpfs /run
@@ -34,5 +36,5 @@ for name in slurmctld slurmd slurmstepd; do ln -s /usr/sbin/$name-wlm /run/$name
 /run/slurmctld -D &>slurmctld.log &
 /run/slurmd -D -N worker-1 -d /run/slurmstepd &>slurmd.log &
 soon 'sinfo | grep idle'
-(cd /run/work && bash "$here/replay.sh" "$here/transcript.txt") >transcript.txt
-cp transcript.txt "$here"
+(cd /run/work && bash "$here/replay.sh" "$here/$transcript") >"$transcript"
+cp "$transcript" "$here"

@@ -106,12 +106,7 @@ impl StartTime {
 
     /// Whether a file was staged, and the task has not changed it.
     pub fn finds_staged(self, file: &Metadata) -> bool {
-        // Other tasks change the ctime of a cached input when they link it.
-        let changed = match file.nlink() > 1 && file.permissions().readonly() {
-            true => (file.mtime(), file.mtime_nsec()),
-            false => (file.ctime(), file.ctime_nsec()),
-        };
-        changed < self.0
+        files::changed_at(file) < self.0
     }
 }
 

@@ -15,8 +15,8 @@ use crate::{
     tools,
 };
 
-/// PyTorch for the checkpoint example, from conda-forge. PyPI's build would bring gigabytes of CUDA along.
-const TORCH: &str = "python=3.12 'pytorch=2.13.0=cpu_generic*'";
+/// PyTorch and Lightning, from conda-forge. PyPI's build would bring gigabytes of CUDA along.
+const TORCH: &str = "python=3.12 'pytorch=2.13.0=cpu_generic*' pytorch-lightning=2.6.6";
 /// Names a Python that has PyTorch.
 const TORCH_PYTHON: &str = "MILLGRID_TEST_TORCH_PYTHON";
 

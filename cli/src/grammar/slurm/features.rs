@@ -8,12 +8,17 @@ use crate::grammar::{Malformed, needs};
 
 /// Levels of brackets. Slurm has two.
 const MAX_DEPTH: usize = 4;
+/// Bytes of an expression, whose features are copied when it is multiplied out.
+const MAX_BYTES: usize = 32 << 10;
 
 /// Clauses that must all hold, each with features of which one must be there.
 type Clauses = Vec<Vec<String>>;
 
 /// Reads `a&b`, `a,b`, `a|b`, `[a|b]` and `(a&b)|c`. As in Slurm, `&` and `|` apply from left to right.
 pub fn constraints(text: &str) -> Result<Vec<Constraint>, Malformed> {
+    if text.len() > MAX_BYTES {
+        return Err(Malformed::new(format!("it has more than {} KiB; name fewer features", MAX_BYTES >> 10)));
+    }
     let mut letters = text.chars().peekable();
     let clauses = expression(&mut letters, 0)?;
     if letters.next().is_some() {

@@ -2,6 +2,8 @@
 
 /// Names that one list of hosts may stand for.
 const MAX_HOSTS: usize = 65_536;
+/// Bytes of a name that a range stands for, as in DNS.
+const MAX_NAME_BYTES: usize = 255;
 
 /// The names that `a[1-3,5],b` stands for; `None` if it can't be read, or stands for too many.
 pub fn hosts(list: &str) -> Option<Vec<String>> {
@@ -20,7 +22,10 @@ pub fn hosts(list: &str) -> Option<Vec<String>> {
                 for range in ranges.split(',') {
                     let (first, last) = range.split_once('-').unwrap_or((range, range));
                     let (low, high) = (first.parse::<usize>().ok()?, last.parse::<usize>().ok()?);
-                    if low > high || high - low >= MAX_HOSTS - hosts.len() {
+                    if low > high
+                        || high - low >= MAX_HOSTS - hosts.len()
+                        || prefix.len() + first.len() > MAX_NAME_BYTES
+                    {
                         return None;
                     }
                     // `[01-10]` keeps its zeros.
@@ -54,5 +59,6 @@ mod tests {
         ] {
             assert_eq!(hosts(list).map(|hosts| hosts.join(" ")).as_deref(), expected, "{list}");
         }
+        assert_eq!(hosts(&format!("{}[1-60000]", "n".repeat(500_000))), None);
     }
 }

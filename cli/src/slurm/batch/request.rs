@@ -5,7 +5,7 @@ use proto::template;
 use super::super::{
     environment::Export,
     step,
-    wrapper::{REQUEUE_CODE, ScriptSetup},
+    wrapper::{REQUEUE_CODE, STDERR, STDIN, STDOUT, ScriptSetup, WORK_DIR},
 };
 use crate::{
     failure::Failure,
@@ -50,6 +50,7 @@ impl BatchRequest {
             .into_os_string()
             .into_string()
             .map_err(|path| Failure::local(format!("the path {path:?} is not UTF-8 text")))?;
+        let gpus_per_task = given.get("gpus-per-task").unwrap_or_default().to_owned();
         let Request { mut options, shape, placement } = Request::take(given).map_err(OptionError::into_failure)?;
         let shape = shape.fit(&mut options);
         let placement = Placement { needs_partition: true, shape, ..placement };
@@ -57,9 +58,20 @@ impl BatchRequest {
         let scaled = shape
             .memory(options.resources.cpus.unwrap_or(DEFAULT_CPU_MILLI), options.resources.gpus.unwrap_or_default());
         options.resources.mem = options.resources.mem.or(scaled);
-        options.env = variables::surroundings(&options, &shape, &directory);
+        options.env = variables::surroundings(&options, &shape, &here.to_string_lossy());
         let (surroundings, warning) = surroundings(given, &options, directory, streams)?;
         let export = read(given, "export", Export::parse).map_err(OptionError::into_failure)?.unwrap_or_default();
+        let ScriptSetup { directory, output, error, input, .. } = &surroundings;
+        let texts = [
+            (WORK_DIR, directory),
+            (STDOUT, output),
+            (STDERR, error),
+            (STDIN, input),
+            ("SLURM_GPUS_PER_TASK", &gpus_per_task),
+        ];
+        for (name, text) in texts.into_iter().filter(|(_, text)| !text.is_empty()) {
+            options.env.push(Variable::Given(name.to_owned(), template::literal(text).into_owned()));
+        }
         if surroundings.requeue {
             options.requeue_exit = Some(REQUEUE_CODE);
         }
@@ -81,7 +93,12 @@ fn surroundings(
     streams: Streams,
 ) -> Result<(ScriptSetup, Option<String>), Failure> {
     let file = |name: Option<String>| {
-        name.map(|name| if name.starts_with('/') { name } else { format!("{directory}/{name}") })
+        name.map(|name| match name.as_str() {
+            "none" => "/dev/null".to_owned(),
+            "all" if streams == Streams::Mirrored => String::new(),
+            _ if name.starts_with('/') => name,
+            _ => format!("{directory}/{name}"),
+        })
     };
     let default = match streams {
         Streams::Mirrored => None,

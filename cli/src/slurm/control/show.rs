@@ -6,8 +6,9 @@ use super::super::{
     columns::{self, Column, ColumnStyle, value},
     layout::{self, Field},
     listing::{self, Filter, Line, Part},
-    nodes, queue,
+    nodes, pattern, queue,
     state::{self, States},
+    wrapper,
 };
 use crate::{
     connection::context::Context,
@@ -20,6 +21,9 @@ use crate::{
 pub async fn run(words: &[String], one_line: bool, context: &Context) -> Result<u8, Failure> {
     let mut words = words.iter().map(String::as_str);
     let (what, name) = (words.next().unwrap_or_default().to_ascii_lowercase(), words.next());
+    if words.next().is_some() {
+        return Err(Failure::usage("", "too many arguments for keyword:show").hint("separate jobs and hosts by commas"));
+    }
     match what.as_str() {
         "job" | "jobs" => jobs(name, one_line, context).await,
         "hostnames" | "hostname" => {
@@ -40,8 +44,8 @@ pub async fn run(words: &[String], one_line: bool, context: &Context) -> Result<
             output::line(&format!("SLURM_VERSION           = {}", "22.05.8"))?;
             Ok(0)
         }
-        "partition" | "partitions" => partitions(name, context).await,
-        "node" | "nodes" => all_nodes(name, context).await,
+        "partition" | "partitions" => partitions(name, one_line, context).await,
+        "node" | "nodes" => all_nodes(name, one_line, context).await,
         other => Err(Failure::usage("", format!("invalid entity:{other} for keyword:show"))
             .hint("expected one of: job, hostnames, config, partition, node")),
     }
@@ -55,6 +59,8 @@ async fn jobs(name: Option<&str>, one_line: bool, context: &Context) -> Result<u
         users: Vec::new(),
         names: Vec::new(),
         partitions: Vec::new(),
+        accounts: Vec::new(),
+        nodes: Vec::new(),
         ended_since: now.checked_sub(queue::ENDED_JOB_WINDOW).unwrap_or(now),
         spread: false,
         reasons: true,
@@ -64,14 +70,16 @@ async fn jobs(name: Option<&str>, one_line: bool, context: &Context) -> Result<u
         return Err(Failure::usage("", "Invalid job id specified"));
     }
     for line in &lines {
-        let text = job(line);
-        record(&if one_line { text.replace("\n   ", " ") } else { text + "\n" })?;
+        record(&(job(line) + &files(line) + "\n"), one_line)?;
     }
     Ok(0)
 }
 
 /// Writes a record of several lines. The names of queues and workers hold no newline, and [`job`] replaces those of jobs.
-fn record(text: &str) -> Result<(), Failure> {
+fn record(text: &str, one_line: bool) -> Result<(), Failure> {
+    if one_line {
+        return output::line(text.replace("\n   ", " ").trim_end());
+    }
     output::lines(text.split('\n'))
 }
 
@@ -123,7 +131,28 @@ fn job(line: &Line) -> String {
     )
 }
 
-async fn partitions(name: Option<&str>, context: &Context) -> Result<u8, Failure> {
+/// The lines that name the files of a batch script.
+fn files(line: &Line) -> String {
+    let Some(output) = line.variable(wrapper::STDOUT) else { return String::new() };
+    let error = line.variable(wrapper::STDERR).unwrap_or_else(|| output.clone());
+    let input = line.variable(wrapper::STDIN).unwrap_or_else(|| "/dev/null".to_owned());
+    let letter = |letter| match (letter, &line.part) {
+        ('A', _) => line.job.id.to_string(),
+        ('a', Part::Element(task)) => task.index.to_string(),
+        ('a', _) => "4294967294".to_owned(),
+        ('j' | 'J', _) => line.number(),
+        // Only the worker knows its host's name.
+        ('N', _) => "%N".to_owned(),
+        ('s', _) => "batch".to_owned(),
+        ('u', _) => line.variable("SLURM_JOB_USER").unwrap_or_default(),
+        ('x', _) => line.job.name.clone(),
+        _ => "0".to_owned(),
+    };
+    let path = |name: &str| layout::without_delimiter(&crate::terminal::one_line(&pattern::expand(name, letter)), "=");
+    format!("\n   StdErr={}\n   StdIn={}\n   StdOut={}", path(&error), path(&input), path(&output))
+}
+
+async fn partitions(name: Option<&str>, one_line: bool, context: &Context) -> Result<u8, Failure> {
     let grid = context.grid()?;
     let (queues, workers) = tokio::try_join!(grid.queues().all(), grid.workers().all())?;
     let cpus: u64 = workers.iter().map(|worker| worker.capacity.unwrap_or_default().cpu_milli / 1000).sum();
@@ -139,14 +168,17 @@ async fn partitions(name: Option<&str>, context: &Context) -> Result<u8, Failure
         } else {
             "UP"
         };
-        record(&format!(
-            "PartitionName={}\n   Default={default}\n   DefaultTime=NONE\n   MaxNodes={} MaxTime=UNLIMITED MinNodes=1\n   Nodes={}\n   \
+        record(
+            &format!(
+                "PartitionName={}\n   Default={default}\n   DefaultTime=NONE\n   MaxNodes={} MaxTime=UNLIMITED MinNodes=1\n   Nodes={}\n   \
              State={state} TotalCPUs={cpus} TotalNodes={}\n   DefMemPerNode=UNLIMITED MaxMemPerNode=UNLIMITED\n",
-            queue.name,
-            proto::limits::NODES,
-            names.join(","),
-            workers.len()
-        ))?;
+                queue.name,
+                proto::limits::NODES,
+                names.join(","),
+                workers.len()
+            ),
+            one_line,
+        )?;
     }
     if !found {
         return Err(Failure::usage("", format!("Partition {} not found", name.unwrap_or_default())));
@@ -154,21 +186,24 @@ async fn partitions(name: Option<&str>, context: &Context) -> Result<u8, Failure
     Ok(0)
 }
 
-async fn all_nodes(name: Option<&str>, context: &Context) -> Result<u8, Failure> {
+async fn all_nodes(name: Option<&str>, one_line: bool, context: &Context) -> Result<u8, Failure> {
     let workers = context.grid()?.workers().all().await?;
     let mut found = name.is_none();
     for worker in workers.iter().filter(|worker| name.is_none_or(|name| name == worker.name)) {
         found = true;
         let (all, free) = (worker.capacity.unwrap_or_default(), worker.free.unwrap_or_default());
-        record(&format!(
-            "NodeName={}\n   CPUAlloc={} CPUTot={}\n   RealMemory={} AllocMem={}\n   State={}\n",
-            worker.name,
-            all.cpu_milli.saturating_sub(free.cpu_milli).div_ceil(1000),
-            all.cpu_milli / 1000,
-            all.memory_mib,
-            all.memory_mib.saturating_sub(free.memory_mib),
-            nodes::state(worker).to_ascii_uppercase()
-        ))?;
+        record(
+            &format!(
+                "NodeName={}\n   CPUAlloc={} CPUTot={}\n   RealMemory={} AllocMem={}\n   State={}\n",
+                worker.name,
+                all.cpu_milli.saturating_sub(free.cpu_milli).div_ceil(1000),
+                all.cpu_milli / 1000,
+                all.memory_mib,
+                all.memory_mib.saturating_sub(free.memory_mib),
+                nodes::state(worker).to_ascii_uppercase()
+            ),
+            one_line,
+        )?;
     }
     if !found {
         return Err(Failure::usage("", format!("Node {} not found", name.unwrap_or_default())));

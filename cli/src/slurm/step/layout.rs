@@ -1,6 +1,7 @@
 //! The nodes of a job, and the places of a step's processes on them.
 
 use std::{
+    collections::BTreeMap,
     env,
     fs::{File, TryLockError},
     path::PathBuf,
@@ -8,6 +9,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+use super::remote;
 use crate::{
     failure::Failure,
     grammar::slurm,
@@ -74,7 +76,11 @@ impl Allocation {
         let (chosen, locks) = self.least_busy(others, width - nodes.len());
         nodes.extend(chosen);
         nodes.sort_by_key(|node| node.rank);
-        let cyclic = given.take("distribution").is_some_and(|text| text.starts_with("cyclic"));
+        let distribution = given.take("distribution").unwrap_or_default();
+        if distribution.starts_with("plane") || distribution.starts_with("arbitrary") {
+            given.decline("distribution");
+        }
+        let cyclic = distribution.starts_with("cyclic");
         Ok((Layout { nodes, count, cyclic }, locks))
     }
 
@@ -90,13 +96,22 @@ impl Allocation {
         if self.nodes.len() == 1 {
             given.pass("nodelist exclude");
         }
+        let mut aliases = BTreeMap::new();
         let mut remove = |option: &str| {
             let list = given.take(option).unwrap_or_default();
             let names =
                 slurm::hosts(&list).ok_or_else(|| refusal(format!("Invalid --{option} specification: {list}")))?;
             let found = names.into_iter().map(|name| {
                 let is_meant = |node: &Node| node.name == name || format!("node-{}", node.rank) == name;
-                others.iter().position(is_meant).map(|at| others.remove(at)).ok_or(name)
+                let has_alias = |node: &Node| {
+                    aliases.entry(node.rank).or_insert_with(|| remote::names_of(node.rank)).contains(&name)
+                };
+                others
+                    .iter()
+                    .position(is_meant)
+                    .or_else(|| others.iter().position(has_alias))
+                    .map(|at| others.remove(at))
+                    .ok_or(name)
             });
             Ok::<Vec<Result<Node, String>>, Failure>(found.collect())
         };

@@ -1,14 +1,16 @@
 //! The processes of a step: started together, told together to end, and waited for.
 
 use std::{
-    io,
+    collections::BTreeMap,
+    fs, io,
     os::unix::process::{CommandExt, ExitStatusExt},
-    process::{Command, ExitStatus},
+    process::{Command, ExitStatus, Stdio},
     thread::JoinHandle,
     time::{Duration, SystemTime},
 };
 
 use rustix::process::{Pid, Signal, kill_process};
+use tokio::time::{Instant, sleep_until};
 
 use super::{
     SIGNAL, Step,
@@ -19,6 +21,9 @@ use crate::{
     grammar::slurm,
     terminal::{signals::Signals, tell},
 };
+
+/// The time between SIGTERM and SIGKILL at a step's time limit: Slurm's default `KillWait`.
+const KILL_WAIT: Duration = Duration::from_secs(30);
 
 /// A child of this process.
 #[derive(Debug)]
@@ -36,9 +41,9 @@ pub enum Member {
     },
 }
 
-/// Runs a single process. Without labels or a warning signal it needs no supervision, and replaces this one.
+/// Runs a single process. Without labels, a time limit or a warning signal it needs no supervision, and replaces this one.
 pub fn run_one(step: &Step, rank: u32) -> Result<u8, Failure> {
-    if step.label || std::env::var_os(SIGNAL).is_some() {
+    if step.label || step.settings.time_limit.is_some() || std::env::var_os(SIGNAL).is_some() {
         return supervise(step, vec![Member::Rank(rank)], false);
     }
     let error = prepare(step, Member::Rank(rank), None)?.0.exec();
@@ -63,7 +68,10 @@ fn prepare(
     match member {
         Member::Rank(rank) => {
             let mut command = step.process(rank);
+            let is_cut_off = step.settings.only.map(|only| only.is_some_and(|only| only != rank));
+            let names = [0, 1].map(|at| if is_cut_off[at] { "/dev/null" } else { names[at] });
             match broadcast {
+                _ if is_cut_off[2] => _ = command.stdin(Stdio::null()),
                 _ if !step.input.is_empty() => _ = command.stdin(streams::input(step, rank)?),
                 Some(broadcast) => broadcast.add(&mut command, String::new())?,
                 None => {}
@@ -138,7 +146,8 @@ struct Running {
 }
 
 async fn wait(step: &Step, members: Vec<Member>, mut broadcast: Option<Broadcast>) -> Result<u8, Failure> {
-    let mut signals = Signals::new(&[libc::SIGTERM, libc::SIGINT, libc::SIGHUP, libc::SIGUSR1, libc::SIGUSR2])?;
+    let mut signals =
+        Signals::new(&[libc::SIGTERM, libc::SIGINT, libc::SIGHUP, libc::SIGUSR1, libc::SIGUSR2, libc::SIGURG])?;
     let shared_input = has_shared_input(step).then(|| streams::input(step, 0)).transpose()?;
     let mut children = tokio::task::JoinSet::new();
     let (mut running, mut copies) = (Vec::new(), Vec::new());
@@ -166,6 +175,7 @@ async fn wait(step: &Step, members: Vec<Member>, mut broadcast: Option<Broadcast
     let (early, after) = warning().map_or((None, Duration::ZERO), |(signal, after)| (Some(signal), after));
     let mut due = std::pin::pin!(tokio::time::sleep(after));
     let (mut warned, mut stopped, mut code) = (early.is_none(), false, 0);
+    let (mut term_at, mut kill_at) = (step.settings.time_limit.map(|limit| Instant::now() + limit), None);
     loop {
         tokio::select! {
             ended = children.join_next() => {
@@ -173,6 +183,7 @@ async fn wait(step: &Step, members: Vec<Member>, mut broadcast: Option<Broadcast
                 let (at, status) = ended.map_err(|error| Failure::local(format!("a process is lost: {error}")))?;
                 running[at].process = None;
                 let ended = exit_code(step, running[at].rank, status?);
+                kill_at = kill_at.or(step.settings.wait.map(|wait| Instant::now() + wait));
                 // The processes that are stopped here don't hide the code of the one that failed.
                 if !stopped {
                     code = code.max(ended);
@@ -182,7 +193,21 @@ async fn wait(step: &Step, members: Vec<Member>, mut broadcast: Option<Broadcast
                     stop(&running);
                 }
             }
-            number = signals.any() => Signal::from_named_raw(number).into_iter().for_each(|signal| send(&running, |_| Some(signal))),
+            number = signals.any() => match Signal::from_named_raw(number) {
+                Some(Signal::URG) => stop(&running),
+                signal => send(&running, |_| signal),
+            },
+            Some(()) = reach(term_at) => {
+                tell!("srun: error: *** STEP {} CANCELLED DUE TO TIME LIMIT ***", step.file("%J", 0));
+                (term_at, kill_at) = (None, Some(Instant::now() + KILL_WAIT));
+                // The `srun` behind a launcher has the same limit.
+                send_to_trees(&running, Signal::TERM);
+            }
+            Some(()) = reach(kill_at), if !stopped => {
+                tell!("srun: error: killing the remaining tasks of step {}, because of --wait or --time", step.file("%J", 0));
+                (stopped, code) = (true, code.max(128 + libc::SIGKILL as u8));
+                stop(&running);
+            }
             () = &mut due, if !warned => {
                 warned = true;
                 // The `srun` behind a launcher warns its processes by itself.
@@ -196,9 +221,36 @@ async fn wait(step: &Step, members: Vec<Member>, mut broadcast: Option<Broadcast
     Ok(code)
 }
 
-/// Ends the members that still run. A launcher couldn't pass SIGKILL on.
+async fn reach(time: Option<Instant>) -> Option<()> {
+    sleep_until(time?).await;
+    Some(())
+}
+
+/// Ends the members that still run. A launcher couldn't pass SIGKILL on, so SIGURG asks the `srun` behind it to send that.
+/// `mpiexec` and older releases ignore SIGURG, and need SIGTERM.
 fn stop(running: &[Running]) {
-    send(running, |rank| Some(if rank.is_some() { Signal::KILL } else { Signal::TERM }));
+    send_to_trees(running, Signal::KILL);
+    for signal in [Signal::URG, Signal::TERM] {
+        send(running, |rank| rank.is_none().then_some(signal));
+    }
+}
+
+/// Signals the step's processes on this node, and their descendants.
+fn send_to_trees(running: &[Running], signal: Signal) {
+    let parent_and_child = |entry: fs::DirEntry| {
+        let child = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
+        let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
+        Some((stat.rsplit_once(") ")?.1.split(' ').nth(1)?.parse::<i32>().ok()?, child))
+    };
+    let mut children: BTreeMap<i32, Vec<Pid>> = BTreeMap::new();
+    for (parent, child) in fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(parent_and_child) {
+        children.entry(parent).or_default().push(child);
+    }
+    let mut pending: Vec<Pid> = running.iter().filter_map(|one| one.rank.and(one.process)).collect();
+    while let Some(process) = pending.pop() {
+        let _ = kill_process(process, signal);
+        pending.extend(children.remove(&process.as_raw_nonzero().get()).unwrap_or_default());
+    }
 }
 
 /// Sends each member that still runs the signal for its rank.

@@ -1,7 +1,13 @@
 //! The part of a step that runs on another node. The launch agent starts one `srun` there, which reads its orders as a
 //! line of JSON from stdin and starts that node's processes.
 
-use std::{env, ffi::OsString, io, path::PathBuf, process::Command};
+use std::{
+    env,
+    ffi::OsString,
+    io::{self, BufRead, Read},
+    path::PathBuf,
+    process::{Command, Stdio},
+};
 
 use rustix::fs::{Access, access};
 use serde::{Deserialize, Serialize};
@@ -19,6 +25,8 @@ pub const FLAG: &str = "--millgrid-node";
 pub const SRUN: &str = "\"${MILLGRID_RSH%/*}/srun\"";
 /// Variables that name a directory. They apply only on nodes where it can be written.
 pub const DIRECTORIES: [&str; 2] = ["HOME", "TMPDIR"];
+/// Bytes of the orders, which is more than any command and environment need.
+const MAX_ORDER_BYTES: u64 = 64 << 20;
 
 /// Names and values of environment variables.
 pub type Variables = Vec<(OsString, OsString)>;
@@ -73,7 +81,7 @@ pub fn member(step: &Step, position: u32) -> Result<Member, Failure> {
 /// Runs this node's processes of a step that another node has started.
 pub fn serve() -> Result<u8, Failure> {
     let mut header = String::new();
-    io::stdin().read_line(&mut header)?;
+    io::stdin().lock().take(MAX_ORDER_BYTES).read_line(&mut header)?;
     let (position, orders) = header.split_once(' ').unwrap_or_default();
     let step = RemoteStep::accept(orders)?;
     let position = position.parse().map_err(|_| Failure::local("the calling srun named no node"))?;
@@ -83,6 +91,14 @@ pub fn serve() -> Result<u8, Failure> {
 /// A command that runs a shell script on the first node; `None` if this is the first node or the job's only one.
 pub fn on_first_node(script: &str) -> Result<Option<Command>, Failure> {
     env::var("MILLGRID_NODE_RANK").is_ok_and(|rank| rank != "0").then(|| on_node(0, script)).transpose()
+}
+
+/// A node's host name, with and without its domain; empty if it can't be reached.
+pub fn names_of(rank: u32) -> Vec<String> {
+    let script = "read -r host < /proc/sys/kernel/hostname; echo $host ${host%%.*}";
+    let output = on_node(rank, script).ok().and_then(|mut command| command.stdin(Stdio::null()).output().ok());
+    let text = output.map(|output| output.stdout).unwrap_or_default();
+    String::from_utf8_lossy(&text).split_whitespace().map(str::to_owned).collect()
 }
 
 fn on_node(rank: u32, script: &str) -> Result<Command, Failure> {

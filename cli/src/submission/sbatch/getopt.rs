@@ -44,6 +44,34 @@ impl ParsedArgs {
         self.values.remove(name)
     }
 
+    /// The value of an option, which stays.
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.values.get(name).map(String::as_str)
+    }
+
+    /// Adds the options that only the environment sets. `variables` has words such as `label=SLURM_LABELIO`.
+    pub fn or_variables(self, variables: &'static str) -> Self {
+        let pairs = variables.split_whitespace().filter_map(|pair| pair.split_once('='));
+        let values = pairs.filter_map(|(name, variable)| Some((name, std::env::var(variable).ok()?)));
+        self.over(Self { values: values.filter(|(_, value)| !value.is_empty()).collect(), words: Vec::new() })
+    }
+
+    /// Refuses positional arguments, which a listing would seem to be filtered by.
+    pub fn without_words(self) -> Result<Self, Failure> {
+        match self.words.first() {
+            Some(word) => {
+                Err(Failure::usage("", format!("Unrecognized option: {word}")).hint("select jobs with `-j ID,ID`"))
+            }
+            None => Ok(self),
+        }
+    }
+
+    /// Passes over `--clusters` if it includes this grid.
+    pub fn pass_own_cluster(&mut self) {
+        let is_own = |names: &str| names.split(',').any(|name| ["all", "millgrid"].contains(&name));
+        self.values.retain(|name, value| !(["cluster", "clusters"].contains(name) && is_own(value)));
+    }
+
     /// Removes an option and returns the parts between its commas; none if it wasn't given.
     pub fn list(&mut self, name: &str) -> Vec<String> {
         self.take(name).map(|value| value.split(',').map(str::to_owned).collect()).unwrap_or_default()
@@ -97,16 +125,29 @@ impl ParsedArgs {
 
 impl Syntax {
     /// Reads words.
-    pub fn parse(&self, words: Vec<String>) -> Result<ParsedArgs, Failure> {
+    pub fn parse(&self, mut words: Vec<String>) -> Result<ParsedArgs, Failure> {
         let rest = Arg::new(POSITIONAL_ID).num_args(0..).trailing_var_arg(self.command_follows);
-        let command = Command::new(self.program)
+        let mut command = Command::new(self.program)
             .no_binary_name(true)
             .disable_help_flag(true)
             .disable_version_flag(true)
             .infer_long_args(true)
-            .args(self.names().map(|(name, letter, takes)| argument(name, letter, takes)))
+            .args(self.names().map(|(name, letter, takes)| argument(name, letter, takes, self.adds_up(name))))
             .arg(rest);
-        let matches = command.try_get_matches_from(words).map_err(|error| {
+        let mut matches = command.try_get_matches_from_mut(&words);
+        // Clap needs `-K=1` for `-K1`. A word that caused no error may belong to the user's command, and stays.
+        for letter in self.names().filter(|(.., takes)| *takes == Some('?')).filter_map(|(_, letter, _)| letter) {
+            let is_joined = |word: &&mut String| {
+                word.strip_prefix(&format!("-{letter}")).is_some_and(|rest| rest.parse::<u32>().is_ok())
+            };
+            if matches.is_err()
+                && let Some(word) = words.iter_mut().find(is_joined)
+            {
+                word.insert(2, '=');
+                matches = command.try_get_matches_from_mut(&words);
+            }
+        }
+        let matches = matches.map_err(|error| {
             let (message, _) = usage::of(&error);
             Failure::usage("", message).hint(format!("Try \"{} --help\" for more information", self.program))
         })?;
@@ -149,6 +190,12 @@ impl Syntax {
         ParsedArgs { values: self.names().filter_map(|(name, ..)| value(name)).collect(), words: Vec::new() }
     }
 
+    /// Whether a repeated option adds to its list. Of all others the last one counts.
+    fn adds_up(&self, name: &str) -> bool {
+        name == "jobs"
+            || (self.program == "sacct" && ["accounts", "format", "name", "partition", "state", "user"].contains(&name))
+    }
+
     fn names(&self) -> impl Iterator<Item = (&'static str, Option<char>, Option<char>)> {
         self.options.split_ascii_whitespace().map(|option| {
             let takes = option.chars().next_back().filter(|last| matches!(last, '=' | '?'));
@@ -159,11 +206,10 @@ impl Syntax {
     }
 }
 
-fn argument(name: &'static str, letter: Option<char>, takes: Option<char>) -> Arg {
+fn argument(name: &'static str, letter: Option<char>, takes: Option<char>, adds_up: bool) -> Arg {
     let former = ALIASES.into_iter().filter(|(_, current)| *current == name).map(|(former, _)| former);
     let argument = Arg::new(name).long(name).aliases(former);
-    // Lists of jobs grow with each `-j`; of all else the last one counts.
-    let argument = if name == "jobs" { argument.action(ArgAction::Append) } else { argument.overrides_with(name) };
+    let argument = if adds_up { argument.action(ArgAction::Append) } else { argument.overrides_with(name) };
     let argument = match letter {
         Some(letter) => argument.short(letter),
         None => argument,

@@ -11,7 +11,7 @@ use proto::{
 use tonic::Code;
 
 use super::{shape::Shape, variables};
-use crate::failure::Failure;
+use crate::{failure::Failure, submission::placeholders::SCHEDULE_LABEL};
 
 /// The label of a worker that serves one queue only.
 const QUEUE_LABEL: &str = "millgrid/queue";
@@ -68,7 +68,10 @@ impl Placement {
                 None => notes.push("--exclusive and --mem=0 are ignored: no known machine fits this job".to_owned()),
             }
         }
-        if self.singleton {
+        if self.singleton && spec.labels.contains_key(SCHEDULE_LABEL) {
+            notes.push("in a schedule, `--overlap` takes the place of `--dependency=singleton`: with `--overlap queue`, a run waits \
+                 for the previous one".to_owned());
+        } else if self.singleton {
             wait_for_namesakes(spec, grid).await?;
         }
         variables::refresh(spec);

@@ -1,6 +1,9 @@
 //! Translates the options of `sbatch`, `srun` and `#SBATCH` lines that say what a job needs and when it runs.
 
-use proto::{limits::PRIORITY, template};
+use proto::{
+    limits::{LABEL_BYTES, PRIORITY},
+    template,
+};
 
 use super::{placement::Placement, shape::Shape};
 use crate::{
@@ -14,6 +17,9 @@ use crate::{
         sbatch::getopt::ParsedArgs,
     },
 };
+
+/// Partitions of one job. Each costs a call to the grid.
+const MAX_PARTITIONS: usize = 1_000;
 
 /// An option whose value can't be read or can't be met.
 #[derive(Debug)]
@@ -59,8 +65,16 @@ impl Request {
             at_most_once: given.flag("no-requeue"),
             ..Options::default()
         };
-        for name in ["account", "comment", "wckey"] {
-            options.label.extend(given.take(name).and_then(|value| slurm::label(name, &value)));
+        for (name, rest) in [
+            ("account", "account (the part that is too long for a label)"),
+            ("comment", "comment (the part that is too long for a label)"),
+            ("wckey", "wckey (the part that is too long for a label)"),
+        ] {
+            let value = given.take(name).unwrap_or_default();
+            options.label.extend(slurm::label(name, &value));
+            if value.len() > LABEL_BYTES {
+                given.decline(rest);
+            }
         }
         options.constraint = read_list(given, "constraint", slurm::constraints)?;
         options.prefer = read_list(given, "prefer", slurm::constraints)?;
@@ -70,7 +84,7 @@ impl Request {
         (options.after, options.after_any) = (of(After::Success), of(After::Any));
         (options.after_failed, options.after_element) = (of(After::Failure), of(After::Element));
         let mut placement = Placement {
-            partitions: given.list("partition").into_iter().filter(|name| !name.is_empty()).collect(),
+            partitions: read_list(given, "partition", partitions)?,
             nodes: read_list(given, "nodelist", hosts)?,
             excluded: read_list(given, "exclude", hosts)?,
             singleton: dependencies.singleton,
@@ -104,7 +118,16 @@ pub fn without_brackets(array: &str) -> String {
     array.strip_prefix('[').map_or_else(|| array.to_owned(), |rest| rest.replacen(']', "", 1))
 }
 
-fn hosts(text: &str) -> Result<Vec<String>, Malformed> {
+fn partitions(text: &str) -> Result<Vec<String>, Malformed> {
+    let names = text.split(',').filter(|name| !name.is_empty());
+    if names.clone().count() > MAX_PARTITIONS {
+        return Err(Malformed::new(format!("name at most {MAX_PARTITIONS} partitions")));
+    }
+    Ok(names.map(str::to_owned).collect())
+}
+
+/// The names in a list of nodes.
+pub fn hosts(text: &str) -> Result<Vec<String>, Malformed> {
     slurm::hosts(text).ok_or_else(|| Malformed::new(format!("`{text}` is not a list of nodes, such as `n[01-04],m1`")))
 }
 

@@ -2,17 +2,22 @@
 
 use std::fs;
 
-use e2e::{CommandLine, Grid, Options};
+use e2e::{CommandLine, Grid, Options, Test};
 
-const SETUP: &str = "millgrid slurm install ~/bin && millgrid queue create main";
+pub const SETUP: &str = "millgrid slurm install ~/bin && millgrid queue create main";
 
-#[test]
-fn the_calls_of_nextflow_and_others_get_the_answers_of_the_real_slurm() {
+/// Checks that a new grid gives the answers of a transcript.
+pub fn replay(transcript: &str) -> Test {
     let grid = Grid::start(Options { workers: 1, cpus: 4, ..Options::default() });
     grid.shell(SETUP).ok();
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/slurm");
-    grid.shell(&format!("bash '{folder}/replay.sh' '{folder}/transcript.txt' | diff -u '{folder}/transcript.txt' -"))
-        .ok();
+    grid.shell(&format!("bash '{folder}/replay.sh' '{folder}/{transcript}' | diff -u '{folder}/{transcript}' -")).ok();
+    grid
+}
+
+#[test]
+fn the_calls_of_nextflow_and_others_get_the_answers_of_the_real_slurm() {
+    replay("transcript.txt");
 }
 
 #[test]
@@ -92,7 +97,7 @@ fn a_job_begins_later_and_is_requeued_from_outside() {
 
 #[test]
 fn a_job_that_has_requeued_itself_runs_again_after_its_time_limit_and_kill_needs_no_grace() {
-    let grid = Grid::start(Options { workers: 1, ..Options::default() });
+    let grid = Grid::start(Options { workers: 1, cpus: 2, ..Options::default() });
     grid.shell(SETUP).ok();
     // The second script ignores SIGTERM, as Lightning does.
     let output = grid.shell(

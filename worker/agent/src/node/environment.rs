@@ -26,6 +26,7 @@ pub fn variables(node: &Node<'_>, launch: &Launch, folder: &Path, bin: &Path, is
         ("MILLGRID_INTERFACE", &place.interface),
         ("MILLGRID_HOSTFILE", &hosts),
         ("MILLGRID_RSH", &rsh),
+        ("NODE_RANK", &rank),
         ("MASTER_ADDR", first),
         ("MASTER_PORT", &port),
         ("OMP_NUM_THREADS", &threads),
