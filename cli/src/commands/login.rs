@@ -1,9 +1,6 @@
 //! `millgrid login`, `logout` and `whoami`
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::{fs, path::PathBuf};
 
 use client::JoinToken;
 use proto::v1::{
@@ -18,6 +15,7 @@ use crate::{
         oidc::{self, Browser},
     },
     failure::Failure,
+    local::files,
     view::{
         access::Caller,
         times::{local, moment},
@@ -143,8 +141,9 @@ impl Credential {
     fn read(args: Args) -> Result<Self, Failure> {
         let text = match (args.token, args.token_file) {
             (Some(token), _) => token,
-            (None, Some(path)) if path == Path::new("-") => std::io::read_to_string(std::io::stdin())?,
-            (None, Some(path)) => fs::read_to_string(&path).map_err(|error| Failure::file("read", &path, &error))?,
+            (None, Some(path)) => {
+                files::read_settings_text(&path).map_err(|error| Failure::file("read", &path, &error))?
+            }
             (None, None) => return Ok(if args.aws { Self::Aws } else { Self::Nothing(args.provider) }),
         };
         match JoinToken::read(&text) {
@@ -173,7 +172,7 @@ async fn by_others(
             "give a token, made by `millgrid token create --role submitter`; or name the grid with `--endpoint` and `--ca`",
         )
     })?;
-    let ca_pem = fs::read_to_string(ca).map_err(|error| Failure::file("read", ca, &error))?;
+    let ca_pem = files::read_settings_text(ca).map_err(|error| Failure::file("read", ca, &error))?;
     let door = client::door(nobody(&context.config.dialable(&endpoints)?, &ca_pem)).await?;
     let binding = client::binding(&door, key)?;
     let closed = |how: &str| {

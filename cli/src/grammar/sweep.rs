@@ -19,6 +19,22 @@ pub struct Axis {
     pub values: Values,
 }
 
+impl Axis {
+    /// A warning of a value that is a range in another notation: `0-3` as in `--array`, `0:3` or `{0..3}`.
+    pub fn warning(&self) -> Option<String> {
+        let Values::List(values) = &self.values else { return None };
+        // Several such values, as in `18-25,26-35`, are labels.
+        let mut texts = values.iter().filter(|value| value.starts_with('"'));
+        let value = texts.next().filter(|_| texts.next().is_none())?.trim_matches('"');
+        let bare = value.trim_matches(['{', '}']);
+        let (first, rest) = ["..", "-", ":"].into_iter().find_map(|mark| bare.split_once(mark))?;
+        let range = format!("{first}..{rest}");
+        Range::parse(&range)?
+            .ok()
+            .map(|_| format!("`{0}={value}` is one value; for a range, write `{0}={range}`", self.name))
+    }
+}
+
 /// The values of a name. Those of a range are made when they are asked for: it may have a hundred million.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Values {
@@ -106,6 +122,17 @@ fn word_value(word: &str) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_range_in_another_notation_gets_a_warning() {
+        let warning = |values: &str| axis(&format!("x={values}")).unwrap().warning();
+        for values in ["0-3", "0:3", "{0..3}", "0-3,7"] {
+            assert!(warning(values).unwrap().ends_with("`x=0..3`"), "{values}");
+        }
+        for values in ["0..3", "1e-3", "-3", "2024-03", "2024-03-01", "a-b", "18-25,26-35"] {
+            assert_eq!(warning(values), None, "{values}");
+        }
+    }
 
     #[test]
     fn an_axis_has_a_valid_name_and_any_number_of_values() {

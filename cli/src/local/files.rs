@@ -7,6 +7,8 @@ use std::{
     path::Path,
 };
 
+use super::text;
+
 /// Bytes of a configuration file, a certificate or a key.
 const MAX_SETTINGS_BYTES: usize = 4 << 20;
 
@@ -31,7 +33,15 @@ pub fn read_bounded(path: Option<&Path>, limit_bytes: usize) -> io::Result<Vec<u
 
 /// Reads a configuration file, a certificate or a key, which may be a pipe or a device.
 pub fn read_settings(path: &Path) -> io::Result<Vec<u8>> {
-    let content = read_bounded(Some(path), MAX_SETTINGS_BYTES)?;
+    within_settings_limit(read_bounded(Some(path), MAX_SETTINGS_BYTES)?)
+}
+
+/// Like [`read_settings`], for text in any form that [`text::decode`] knows; `-` is standard input.
+pub fn read_settings_text(path: &Path) -> io::Result<String> {
+    io::read_to_string(&within_settings_limit(text::read_bounded(path, MAX_SETTINGS_BYTES)?)?[..])
+}
+
+fn within_settings_limit(content: Vec<u8>) -> io::Result<Vec<u8>> {
     if content.len() > MAX_SETTINGS_BYTES {
         let message = format!("it is larger than {} MiB", MAX_SETTINGS_BYTES >> 20);
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));

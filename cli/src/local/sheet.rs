@@ -4,18 +4,16 @@
 
 mod layout;
 mod records;
+mod source;
 mod workbook;
 
-use std::{
-    collections::BTreeMap,
-    io::{BufRead, BufReader, Cursor, Read},
-};
+use std::{collections::BTreeMap, io::Read};
 
 use csv::StringRecord;
 
 pub use self::records::Origin;
-use self::records::Records;
-use crate::{failure::Failure, grammar::Malformed, local::text};
+use self::{source::Source, workbook::Doubt};
+use crate::{failure::Failure, grammar::Malformed};
 
 /// Consecutive rows without values: more than a spreadsheet has.
 const MAX_SKIPPED: u32 = 2 << 20;
@@ -48,40 +46,26 @@ pub struct Sheet {
     /// The columns' names. An unnamed column, such as the index that pandas writes, is `None`.
     pub columns: Vec<Option<String>>,
     origin: Origin,
-    records: Records,
+    source: Source,
+    delimiter: u8,
+    /// Whether the user named the delimiter, which accepts values that are ambiguous.
+    is_delimiter_given: bool,
     header: StringRecord,
     is_section: bool,
     is_before_rows: bool,
-    /// The columns in which `0,5` may be a number that is written with a decimal comma.
-    doubtful: Vec<usize>,
+    /// The positions of the columns that the caller uses, in ascending order.
+    used: Vec<usize>,
     /// Notes for the user; the first of each kind.
     notes: BTreeMap<&'static str, String>,
 }
 
 impl Sheet {
     /// Opens a table. A column that differs from a `wanted` name only in case, or by a `#` in front, gets that name.
-    pub fn open(
-        origin: Origin,
-        content: Box<dyn Read>,
-        mut form: FormatOptions,
-        wanted: &[&str],
-    ) -> Result<Self, Failure> {
-        let unreadable = |error| origin.unreadable(&error);
-        let (head, mut content) = text::peek(content).map_err(unreadable)?;
+    pub fn open(origin: Origin, content: Box<dyn Read>, form: FormatOptions, wanted: &[&str]) -> Result<Self, Failure> {
         let mut notes = BTreeMap::new();
-        if text::is_workbook(&head) {
-            let (csv, note) = workbook::to_csv(&origin, content, wanted)?;
-            (content, form.delimiter) = (Box::new(Cursor::new(csv)), Some(b','));
-            notes.extend(note.map(|note| ("sheets", note)));
-        }
-        let above = form.header_row.map_or(0, |row| row - 1);
-        let content = text::decode(content).and_then(|content| skip_lines(content, above));
-        let (head, content) = content.and_then(text::peek).map_err(unreadable)?;
-        let layout = layout::find(&origin, &head, form.delimiter, form.header_row.is_some(), wanted)?;
-        let content = skip_lines(content, layout.line - 1).map_err(unreadable)?;
-        let mut records = Records::new(origin.clone(), content, layout.delimiter, above + layout.line - 1);
+        let (mut source, layout) = Source::open(&origin, content, form, wanted, &mut notes)?;
         let mut header = StringRecord::new();
-        let Some(line) = records.next(&mut header)? else {
+        let Some(line) = source.next(&origin, &mut header)? else {
             let below = form.header_row.map(|row| format!(" from line {row} on")).unwrap_or_default();
             return Err(Failure::usage(origin.option, format!("`{}` is empty{below}", origin.name))
                 .hint("the first line has the names of the columns, e.g. `sample,fastq`"));
@@ -90,19 +74,28 @@ impl Sheet {
             let note = format!("{}:{line} is read as the header, and the lines above it are skipped", origin.name);
             notes.insert("title", note);
         }
-        let columns = columns(&origin, &records, (line, &header), wanted)?;
+        let columns = columns(&origin, layout.delimiter, (line, &header), wanted)?;
         let is_wanted = |name: &String| wanted.is_empty() || wanted.contains(&name.as_str());
-        let may_differ = form.delimiter.is_none() && layout.delimiter == b';';
-        let doubtful =
-            (0..columns.len()).filter(|at| may_differ && columns[*at].as_ref().is_some_and(is_wanted)).collect();
+        let used = (0..columns.len()).filter(|at| columns[*at].as_ref().is_some_and(is_wanted)).collect();
         let is_section = layout.is_section || form.header_row.is_some();
-        Ok(Self { columns, origin, records, header, is_section, is_before_rows: true, doubtful, notes })
+        Ok(Self {
+            columns,
+            origin,
+            source,
+            delimiter: layout.delimiter,
+            is_delimiter_given: form.delimiter.is_some(),
+            header,
+            is_section,
+            is_before_rows: true,
+            used,
+            notes,
+        })
     }
 
     /// Reads the next row, and returns the line on which it begins; `None` behind the last.
     pub fn next(&mut self, record: &mut StringRecord) -> Result<Option<u64>, Failure> {
         for _ in 0..MAX_SKIPPED {
-            let Some(line) = self.records.next(record)? else { return Ok(None) };
+            let Some(line) = self.source.next(&self.origin, record)? else { return Ok(None) };
             let width = self.columns.len();
             if self.is_section && width > 1 && layout::section_name(record).is_some() {
                 return Ok(None);
@@ -113,6 +106,11 @@ impl Sheet {
             }
             let is_comment =
                 layout::is_comment(record) && width > 1 && (record.len() != width || layout::filled(record) == 1);
+            match &self.source {
+                Source::Text(_) => self.check_quotes(line, record)?,
+                Source::Workbook(_) if is_comment => {}
+                Source::Workbook(rows) => self.check_formulas(line, rows.doubts())?,
+            }
             if layout::filled(record) > 0 && !is_comment {
                 return self.check(line, record).map(|()| Some(line));
             }
@@ -147,11 +145,12 @@ impl Sheet {
         {
             return Err(self.wrong_length(line, record));
         }
-        if let Some(at) = self.doubtful.iter().copied().find(|at| has_decimal_comma(&record[*at])) {
+        let may_differ = self.delimiter == b';' && !self.is_delimiter_given;
+        if let Some(at) = self.used.iter().copied().find(|at| may_differ && has_decimal_comma(&record[*at])) {
             return Err(self
                 .origin
                 .wrong(line, &format!("`{}` looks like a number with a decimal comma", &record[at]))
-                .excerpt(self.records.marked(line, record, at))
+                .excerpt(records::marked(self.delimiter, line, record, at))
                 .hint(format!(
                     "save the table with decimal points{}",
                     self.option_hint("`--delimiter ';'` keeps the values as they are")
@@ -176,6 +175,61 @@ impl Sheet {
         if record.iter().any(|field| field.contains(['\u{a0}', '\u{200b}', '\u{202f}', '\u{feff}'])) {
             self.note("invisible", line, "a value has a no-break or zero-width space, which is kept");
         }
+        if record.as_slice().contains(['\0', '\x1b']) {
+            self.note("control", line, "a value has a NUL or a terminal's escape code, which is kept");
+        }
+        if let Some(error) = self.used.iter().map(|at| &record[*at]).find(|field| layout::is_error(field)) {
+            self.note("error", line, &format!("`{error}` is a spreadsheet's error, and is passed on as text"));
+        }
+        if matches!(&self.source, Source::Workbook(rows) if rows.is_hidden()) {
+            let words = "this row is hidden or filtered out, and all such rows are read; to leave them out, copy the others to a new file";
+            self.note("hidden", line, words);
+        }
+        Ok(())
+    }
+
+    /// Detects two stray quotes, which make one value of the rows between them. Many programs write tab-separated values
+    /// without quoting, and hardly any value has tabs; commas in a value of several lines are common.
+    fn check_quotes(&mut self, line: u64, record: &StringRecord) -> Result<(), Failure> {
+        let Some(at) = record.iter().position(|field| field.contains('\n')) else { return Ok(()) };
+        let delimiter = char::from(self.delimiter).to_string();
+        let text = Vec::from_iter(record).join(&delimiter);
+        let are_rows = text.lines().all(|row| row.is_empty() || row.split(&delimiter).count() == record.len());
+        let has_tabs = self.delimiter == b'\t' && record[at].contains('\t');
+        let problem = format!(
+            "the quotes here and on line {} make one value of the lines between them",
+            line + records::newlines(record)
+        );
+        if are_rows && has_tabs && !self.is_delimiter_given {
+            let option = self.option_hint("`--delimiter tab` accepts the value as it is");
+            return Err(self
+                .origin
+                .wrong(line, &problem)
+                .hint(format!("remove them, or write a value `\"a` as `\"\"\"a\"`{option}")));
+        }
+        if are_rows || has_tabs {
+            self.note("quotes", line, &problem);
+        }
+        Ok(())
+    }
+
+    /// Refuses a formula without a result in a column that is used, and remarks on any other doubt.
+    fn check_formulas(&mut self, line: u64, doubts: Vec<(usize, Doubt)>) -> Result<(), Failure> {
+        const HINT: &str = "open the workbook in Excel or LibreOffice, recalculate it and save it";
+        for (at, doubt) in doubts {
+            let Some(name) = &self.columns[at] else { continue };
+            if doubt == Doubt::Uncalculated && self.used.binary_search(&at).is_ok() {
+                return Err(self
+                    .origin
+                    .wrong(line, &format!("the formula in column `{name}` was never calculated"))
+                    .hint(HINT));
+            }
+            self.note(
+                "formula",
+                line,
+                &format!("the formula in column `{name}` may never have been calculated; {HINT}"),
+            );
+        }
         Ok(())
     }
 
@@ -183,7 +237,7 @@ impl Sheet {
         let (fields, columns) = (record.len(), self.columns.len());
         let count = if fields == 1 { "1 field".to_owned() } else { format!("{fields} fields") };
         let wrong = self.origin.wrong(line, &format!("{count}, but the header has {columns}"));
-        let wrong = wrong.excerpt(self.records.marked(line, record, columns));
+        let wrong = wrong.excerpt(records::marked(self.delimiter, line, record, columns));
         let last = line + records::newlines(record);
         if last > line {
             return wrong.hint(format!("the row goes on to line {last}: a quote may be missing in between"));
@@ -198,18 +252,10 @@ impl Sheet {
     }
 }
 
-fn skip_lines(content: Box<dyn Read>, count: u64) -> std::io::Result<Box<dyn Read>> {
-    let mut content = BufReader::new(content);
-    for _ in 0..count {
-        content.by_ref().take(text::HEAD_BYTES as u64).skip_until(b'\n')?;
-    }
-    Ok(Box::new(content))
-}
-
 /// The names of a header's columns.
 fn columns(
     origin: &Origin,
-    records: &Records,
+    delimiter: u8,
     (line, header): (u64, &StringRecord),
     wanted: &[&str],
 ) -> Result<Vec<Option<String>>, Failure> {
@@ -224,7 +270,7 @@ fn columns(
             let problem = format!("columns {first} and {} have the same name, `{name}`", position + 1);
             return Err(origin
                 .wrong(line, &problem)
-                .excerpt(records.marked(line, header, position))
+                .excerpt(records::marked(delimiter, line, header, position))
                 .hint("rename one of them"));
         }
         columns.push((!name.is_empty()).then(|| name.to_owned()));

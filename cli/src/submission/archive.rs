@@ -3,6 +3,8 @@
 mod content;
 mod ignored;
 mod listing;
+mod pattern;
+mod tracked;
 mod upload;
 
 use std::{
@@ -21,6 +23,7 @@ use proto::{
     v1::{Archive, JobSpec},
 };
 
+pub use self::ignored::lines_to_ship;
 use self::{content::Content, listing::Listing};
 use crate::{connection::context::Context, failure::Failure, terminal::progress, view};
 

@@ -7,8 +7,6 @@ use crate::failure::{Failure, excerpt, usage};
 
 /// The prefix of a directive.
 const PREFIX: &str = "#MILLGRID";
-/// Lines with options are looked for so far into a script.
-const DIRECTIVES_BYTES: usize = 32 << 10;
 
 /// The result of reading a script's directives.
 #[derive(Debug)]
@@ -23,9 +21,9 @@ pub struct Directives {
 
 /// Reads all lines with options.
 pub fn read(name: &str, body: &[u8]) -> Result<Directives, Failure> {
-    let head = String::from_utf8_lossy(&body[..body.len().min(DIRECTIVES_BYTES)]);
-    let own = parse(name, &head)?;
-    let (options, slurm, note) = match sbatch::of_script(name, &head)? {
+    let text = String::from_utf8_lossy(body);
+    let own = parse(name, &text)?;
+    let (options, slurm, note) = match sbatch::of_script(name, &text)? {
         Some((theirs, note)) => (own.over(theirs.options), Some((theirs.shape, theirs.placement)), note),
         None => (own, None, None),
     };
@@ -33,9 +31,9 @@ pub fn read(name: &str, body: &[u8]) -> Result<Directives, Failure> {
 }
 
 /// The options of all lines that begin with the mark.
-fn parse(name: &str, head: &str) -> Result<Options, Failure> {
-    let mut words = Vec::new();
-    for (position, line) in head.lines().enumerate() {
+fn parse(name: &str, text: &str) -> Result<Options, Failure> {
+    let (mut words, mut command) = (Vec::new(), command());
+    for (position, line) in text.lines().enumerate() {
         let Some(rest) = line.strip_prefix(PREFIX).filter(|rest| rest.starts_with([' ', '\t'])) else { continue };
         let at = |failure: String| {
             Failure::usage("", format!("{name}:{}: {failure}", position + 1)).excerpt(excerpt::of_options(
@@ -46,17 +44,20 @@ fn parse(name: &str, head: &str) -> Result<Options, Failure> {
         };
         let split = shlex::split(rest).ok_or_else(|| at("a quote is not closed".to_owned()))?;
         // Each line is first parsed alone, so that an error names its line.
-        options(&split).map_err(|(message, hint)| at(message).hint(hint))?;
+        options(&mut command, &split).map_err(|(message, hint)| at(message).hint(hint))?;
         words.extend(split);
     }
-    options(&words).map_err(|(message, hint)| Failure::usage("", format!("{name}: {message}")).hint(hint))
+    options(&mut command, &words).map_err(|(message, hint)| Failure::usage("", format!("{name}: {message}")).hint(hint))
 }
 
-fn options(words: &[String]) -> Result<Options, (String, String)> {
+fn command() -> clap::Command {
     let command = clap::Command::new(PREFIX).no_binary_name(true).disable_help_flag(true);
     // Environment variables override a script's options later, so they are not read here.
-    let command = Options::augment_args(command).mut_args(|argument| argument.env(Resettable::Reset));
-    let matches = command.try_get_matches_from(words).and_then(|matches| Options::from_arg_matches(&matches));
+    Options::augment_args(command).mut_args(|argument| argument.env(Resettable::Reset))
+}
+
+fn options(command: &mut clap::Command, words: &[String]) -> Result<Options, (String, String)> {
+    let matches = command.try_get_matches_from_mut(words).and_then(|matches| Options::from_arg_matches(&matches));
     matches.map_err(|error| usage::of(&error))
 }
 
@@ -73,7 +74,9 @@ mod tests {
             (Some(4000), Some(8192), None)
         );
         assert_eq!(theirs.label, [("a".to_owned(), "b c".to_owned())]);
-        let mine = options(&["--cpus".to_owned(), "2".to_owned(), "--env".to_owned(), "A=2".to_owned()]).unwrap();
+        let mine =
+            options(&mut command(), &["--cpus".to_owned(), "2".to_owned(), "--env".to_owned(), "A=2".to_owned()])
+                .unwrap();
         let joined = mine.over(theirs);
         assert_eq!((joined.resources.cpus, joined.resources.mem, joined.env.len()), (Some(2000), Some(8192), 1));
     }
@@ -85,7 +88,7 @@ mod tests {
         let theirs = parse("s", script).unwrap();
         let labels: Vec<&str> = theirs.constraint.iter().map(|one| one.label.as_str()).collect();
         assert_eq!((labels, theirs.license.len()), (vec!["gpu", "zone"], 1));
-        let mine = options(&["--constraint".to_owned(), "pool=x".to_owned()]).unwrap();
+        let mine = options(&mut command(), &["--constraint".to_owned(), "pool=x".to_owned()]).unwrap();
         let joined = mine.over(theirs);
         // A list on the command line replaces the script's; the script's other lists stay.
         assert_eq!((joined.constraint.len(), joined.alt.len()), (1, 1));

@@ -143,6 +143,7 @@ fn of_text(
         }
     }
     let mut jobs: Vec<PreparedJob> = order.into_iter().filter_map(|job| jobs[job].take()).collect();
+    flow::check_outputs(&jobs).map_err(|failure| failure.at(document.name))?;
     jobs[0].chunks = chunks;
     Ok(Flow { jobs, edges, positions, request_id: top.request_id, schedule: top.schedule })
 }
@@ -213,6 +214,6 @@ fn tables<'d>(root: &Field<'d>, folder: &Path, above: &Options) -> Result<(JobFi
         }
     }
     let read = |field| Job::read(field, name.map(String::as_str), folder);
-    let jobs = jobs.items()?.into_iter().map(read).collect::<Result<_, _>>()?;
+    let jobs = jobs.items()?.map(read).collect::<Result<_, _>>()?;
     Ok((top, jobs))
 }

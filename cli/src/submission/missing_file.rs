@@ -5,7 +5,12 @@ use std::{path::Path, time::Duration};
 use proto::v1::{Cause, Job, LogStream, ReadLogsRequest};
 use tokio::time::timeout;
 
-use crate::{connection::context::Context, terminal::tell, tracking::tail};
+use super::archive;
+use crate::{
+    connection::context::Context,
+    terminal::{one_line, tell},
+    tracking::tail,
+};
 
 /// The ways in which shells and interpreters say that a file is missing, in lower case.
 const MISSING_FILE_PHRASES: [&str; 6] =
@@ -36,15 +41,25 @@ pub async fn hint(job: &Job, grid: &client::Grid, context: &Context) {
     let advice = match spec.project() {
         _ if path.starts_with('/') => "send its directory with `--ship DIR`, and name it by a path relative to that",
         None => "send this directory with the job: `--ship .`",
-        Some(_) => "if it is ignored or looks like a secret, re-include it with a `!` line in `.millgridignore`",
+        Some(_) => &advice_for_project(&path),
     };
     // The task had the file if it was uploaded, or if it ran in this directory.
     let had_it = spec.files.iter().any(|file| file.path == path.trim_start_matches("./"))
         || std::env::current_dir().is_ok_and(|here| here == Path::new(&spec.chdir))
         || (path.starts_with('/') && context.config.dev);
     if !had_it {
-        tell!("hint: `{}` exists on this machine but not on the worker; {advice}", crate::terminal::one_line(&path));
+        tell!("hint: `{}` exists on this machine but not on the worker; {}", one_line(&path), one_line(advice));
     }
+}
+
+/// The way to send a file that a project lacks, if the current directory is the project.
+fn advice_for_project(path: &str) -> String {
+    let lines = archive::lines_to_ship(Path::new("."), Path::new(path)).unwrap_or_default();
+    if lines.is_empty() {
+        return "put it into the directory that you ship, or send it with `--in`".to_owned();
+    }
+    let steps = Vec::from_iter(lines.iter().map(|(line, file)| format!("the line `{line}` to `{}`", file.display())));
+    format!("to ship it, append {}", steps.join(", and "))
 }
 
 /// The first file that `errors` report as missing and that `is_local` accepts.

@@ -7,6 +7,9 @@ use crate::{failure::Failure, local::files};
 
 /// The mark that some editors put in front of UTF-8 text. No interpreter's line begins with it.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+/// The programs that run a file without a `#!` line, by its extension. A worker gives any other to `sh`.
+const INTERPRETERS: [(&str, &str); 5] =
+    [("py", "python3"), ("r", "Rscript"), ("jl", "julia"), ("pl", "perl"), ("rb", "ruby")];
 
 /// A script, and what its lines ask for.
 #[derive(Debug)]
@@ -40,7 +43,17 @@ pub fn read(path: &str) -> Result<Script, Failure> {
         return Err(Failure::usage("", format!("`{name}` is a binary, not a script"))
             .hint(format!("to run a program that is installed on the worker, put `--` before it: `-- {path}`")));
     }
-    of_text(name, body)
+    let mut script = of_text(name, body)?;
+    let known =
+        INTERPRETERS.iter().find(|(known, _)| file.extension().is_some_and(|own| own.eq_ignore_ascii_case(known)));
+    if let Some((_, program)) = known.filter(|_| !script.body.starts_with(b"#!")) {
+        let line = format!("#!/usr/bin/env {program}");
+        script
+            .notes
+            .push(format!("`{}` has no `#!` line, so `{line}` is added; its line numbers grow by one", script.name));
+        script.body = [line.as_bytes(), b"\n", &script.body].concat();
+    }
+    Ok(script)
 }
 
 fn is_utf16(body: &[u8]) -> bool {

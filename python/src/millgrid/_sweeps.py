@@ -42,7 +42,10 @@ def values(name: str, given: Iterable[Any]) -> list[Any]:
         return _range(given)
     words = given.split(",")
     if len(words) == 1:
-        if len(given) > 1:
+        if re.fullmatch(r"[0-9]+-[0-9]+", given):
+            meant = given.replace("-", "..")
+            warnings.warn(f"sweep: `{name}` takes each letter of {given!r}; write {meant!r} for a range", stacklevel=2)
+        elif len(given) > 1:
             warnings.warn(f"sweep: `{name}` takes each letter of {given!r}; write `[{given!r}]` for one", stacklevel=2)
         return list(given)
     if not all(words) or any(re.match(rf"{_NUMBER}\.\.", word) for word in words):

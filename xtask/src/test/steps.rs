@@ -55,7 +55,7 @@ pub const STEPS: &[Step] = &[
     tests("integration", Lane::Foreground, units::integration).needs(&[IP, NPM]),
     tests("e2e", Lane::Foreground, e2e::run).needs(&[IP, NPM, ("tmux", "tmux"), ("curl", "curl")]),
     tests("ui", Lane::Foreground, ui::run).needs(ui::PACKAGES),
-    tests("python", Lane::Foreground, python::run),
+    tests("python", Lane::Foreground, python::run).needs(&[("git", "git")]),
     tests("infrastructure", Lane::Foreground, infrastructure::run).needs(infrastructure::PACKAGES),
     tests("docs", Lane::Background, docs::run).needs(&[("node", "nodejs")]),
     tests("random", Lane::Background, units::random),
@@ -71,7 +71,7 @@ pub const QUICK: [&str; 5] = ["tidy", "fmt", "ruff", "clippy", "units"];
 /// The steps of `cargo xtask soak`.
 pub const SOAK: &[Step] = &[
     tests("e2e", Lane::Foreground, e2e::soak).needs(&[IP, ("Rscript", "r-cran-rslurm"), ("mpicc", "libopenmpi-dev")]),
-    tests("python", Lane::Foreground, python::soak),
+    tests("python", Lane::Foreground, python::soak).needs(&[("git", "git")]),
     tests("infrastructure", Lane::Foreground, infrastructure::soak).needs(infrastructure::PACKAGES),
     tests("simulation", Lane::Background, simulation::soak),
     tests("release", Lane::Background, release::soak),

@@ -1,5 +1,7 @@
 //! `--plan`: what would become of jobs. Nothing is stored or submitted.
 
+use std::collections::BTreeSet;
+
 use crate::{
     connection::context::Context,
     failure::Failure,
@@ -15,6 +17,7 @@ use crate::{
 pub async fn show(flow: Flow, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {
     let Flow { mut jobs, edges, positions, .. } = flow;
     let answers = send::plan(&mut jobs, &edges, grid, context).await?;
+    let waiting: BTreeSet<usize> = edges.iter().map(|edge| edge.to as usize).collect();
     let several = jobs.len() > 1;
     let mut plans = Vec::with_capacity(jobs.len());
     for position in &positions {
@@ -24,8 +27,14 @@ pub async fn show(flow: Flow, grid: &client::Grid, context: &Context) -> Result<
             let name = if several { format!("{}: ", spec.name) } else { String::new() };
             return Err(Failure::infeasible(format!("{name}{}", plan.infeasible)));
         }
-        let waits = !spec.after.is_empty() || edges.iter().any(|edge| edge.to as usize == *position);
-        let first = preview::first_tasks(spec, &built.first_rows);
+        let waits = !spec.after.is_empty() || waiting.contains(position);
+        // The jobs have no numbers yet.
+        let mut named = spec.clone();
+        for input in named.inputs.iter_mut().filter(|input| input.jobs_back > 0) {
+            let id = jobs[position - input.jobs_back as usize].spec.name.rsplit('/').next().unwrap_or_default();
+            input.source = input.source.replacen('0', id, 1);
+        }
+        let first = preview::first_tasks(&named, &built.first_rows);
         plans.push(Plan::new(plan, spec, waits, first));
     }
     match plans.as_slice() {

@@ -80,6 +80,9 @@ pub fn read(path: &Path) -> Result<Option<String>, Failure> {
     };
     let mut text = Vec::new();
     let read = file.metadata().and_then(|metadata| match metadata.is_file() {
+        true if metadata.len() > MAX_BYTES => {
+            Err(io::Error::other(format!("it is larger than {} MiB", MAX_BYTES >> 20)))
+        }
         true => file.take(MAX_BYTES).read_to_end(&mut text),
         false => Err(io::Error::other("it is not a regular file")),
     });

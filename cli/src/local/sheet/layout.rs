@@ -132,7 +132,12 @@ pub fn filled(record: &StringRecord) -> usize {
 }
 
 pub fn is_comment(record: &StringRecord) -> bool {
-    record.get(0).is_some_and(|field| field.starts_with('#'))
+    record.get(0).is_some_and(|field| field.starts_with('#') && !is_error(field))
+}
+
+/// Whether a value is what a spreadsheet shows for a formula that failed.
+pub fn is_error(field: &str) -> bool {
+    matches!(field, "#N/A" | "#REF!" | "#DIV/0!" | "#VALUE!" | "#NAME?" | "#NUM!" | "#NULL!" | "#SPILL!" | "#CALC!")
 }
 
 /// `Data` for the record `[Data],,`.

@@ -16,7 +16,7 @@ const END: &str = "\n\0end\n";
 const END_ROW: &str = "\0end";
 const READ_AHEAD_BYTES: usize = 64 << 10;
 /// The bytes after which a row is given up: its limit of 256 KiB, and what is read ahead.
-const ROW_BYTES: u64 = 512 << 10;
+pub const ROW_BYTES: u64 = 512 << 10;
 
 /// A file's name, and the option that names it.
 #[derive(Debug, Clone)]
@@ -31,6 +31,12 @@ impl Origin {
     /// An error at a line.
     pub fn wrong(&self, line: u64, problem: &str) -> Failure {
         Failure::usage(self.option, format!("{}:{line}: {problem}", self.name))
+    }
+
+    /// The error for a row above the limit.
+    pub fn long_row(&self, line: u64) -> Failure {
+        self.wrong(line, "a row has more than 256 KiB")
+            .hint("check for an unclosed quote; stage large data with `--in`, and put only its name in the row")
     }
 
     /// An error in reading.
@@ -90,7 +96,7 @@ impl Records {
             return Err(self
                 .origin
                 .wrong(line, "a quote is opened here and never closed")
-                .excerpt(self.marked(line, record, record.len() - 1))
+                .excerpt(marked(self.delimiter, line, record, record.len() - 1))
                 .hint("close it; a quote within a quoted field is written twice, `\"\"`"));
         }
         Ok(Some(self.next_line() - 1 - newlines(record)))
@@ -104,28 +110,25 @@ impl Records {
         let line = (self.next_line() - 1).max(1);
         match error.into_kind() {
             ErrorKind::Utf8 { err, .. } => self.origin.not_utf8(&format!("{line}, column {}", err.field() + 1)),
-            ErrorKind::Io(error) if error.kind() == io::ErrorKind::FileTooLarge => self
-                .origin
-                .wrong(line, "a row has more than 256 KiB")
-                .hint("check for an unclosed quote; stage large data with `--in`, and put only its name in the row"),
+            ErrorKind::Io(error) if error.kind() == io::ErrorKind::FileTooLarge => self.origin.long_row(line),
             ErrorKind::Io(error) => self.origin.unreadable(&error),
             other => self.origin.wrong(line, &format!("{other:?}")),
         }
     }
+}
 
-    /// A row with a mark under the field at `position`, or behind its end. The row is put together from its fields, since
-    /// stdin can't be read twice.
-    pub fn marked(&self, line: u64, record: &StringRecord, position: usize) -> Vec<String> {
-        let delimiter = char::from(self.delimiter);
-        let quoted = |field: &str| match field.contains([delimiter, '"', '\n']) {
-            true => format!("\"{}\"", field.replace('"', "\"\"")),
-            false => field.to_owned(),
-        };
-        let fields: Vec<String> = record.iter().map(quoted).collect();
-        let start = fields.iter().take(position).map(|field| field.len() + 1).sum();
-        let text = fields.join(&delimiter.to_string());
-        excerpt::of(line, &text, start..start + fields.get(position).map_or(0, String::len))
-    }
+/// A row with a mark under the field at `position`, or behind its end. The row is put together from its fields, since
+/// stdin can't be read twice.
+pub fn marked(delimiter: u8, line: u64, record: &StringRecord, position: usize) -> Vec<String> {
+    let delimiter = char::from(delimiter);
+    let quoted = |field: &str| match field.contains([delimiter, '"', '\n']) {
+        true => format!("\"{}\"", field.replace('"', "\"\"")),
+        false => field.to_owned(),
+    };
+    let fields: Vec<String> = record.iter().map(quoted).collect();
+    let start = fields.iter().take(position).map(|field| field.len() + 1).sum();
+    let text = fields.join(&delimiter.to_string());
+    excerpt::of(line, &text, start..start + fields.get(position).map_or(0, String::len))
 }
 
 /// The line breaks within a record's fields.

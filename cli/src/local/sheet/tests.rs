@@ -1,3 +1,5 @@
+use std::io::{Cursor, Write};
+
 use super::*;
 
 /// The columns and rows of a table, joined by `|` and ` / `, and its notes.
@@ -45,7 +47,7 @@ fn every_form_of_a_table_gives_the_same_rows() {
 
 #[test]
 fn a_workbook_gives_the_sheet_with_the_wanted_columns() {
-    let (rows, notes) = read(include_bytes!("samples.xlsx"), FormatOptions::default(), &["sample"]).unwrap();
+    let (rows, notes) = read(include_bytes!("fixtures/samples.xlsx"), FormatOptions::default(), &["sample"]).unwrap();
     assert_eq!(rows, "sample|dose|day|ok / A1|0.3|2024-03-01|TRUE / 007|12|2024-03-02 08:30:00|FALSE");
     assert_eq!(notes[0], "`f` has 2 sheets; only `Samples` is read");
     assert!(read(b"PK\x03\x04broken", FormatOptions::default(), &[]).unwrap_err().contains("not a workbook"));
@@ -70,6 +72,12 @@ fn what_is_ambiguous_is_refused_until_the_user_decides() {
             "f:5: both [BCL_Data] and [Cloud_Data]",
             FormatOptions { header_row: Some(3), delimiter: None },
             "id|lane / A|1",
+        ),
+        (
+            "id\tsize\nA\t\"5\nB\t6\"\n",
+            "f:2: the quotes here and on line 3",
+            FormatOptions { header_row: None, delimiter: Some(b'\t') },
+            "id|size / A|5\nB\t6",
         ),
         (
             "id;dose\nA;0,5\n",
@@ -103,6 +111,9 @@ fn a_guess_and_a_doubtful_row_get_a_note() {
         ("a,b\n1,2\n#3,4\n", "f:3: a row that begins with `#`"),
         ("a,b\nx,2\nTotal,2\n", "f:3: this looks like a row of totals"),
         ("a,b\n,(kg)\nx,2\n", "f:2: this looks like a row of units"),
+        ("a,b\nx\0,2\n", "f:2: a value has a NUL"),
+        ("a,b\n#N/A,\n", "f:2: `#N/A` is a spreadsheet's error"),
+        ("a,b\nx,\"1\ny,2\"\n", "f:2: the quotes here and on line 3"),
         ("a,b\n,kg\nx,2\n", "f:2: this looks like a row of units"),
         ("a,b\nx\u{a0},2\n", "f:2: a value has a no-break"),
     ] {
@@ -110,4 +121,41 @@ fn a_guess_and_a_doubtful_row_get_a_note() {
         assert!(notes.len() == 1 && notes[0].starts_with(note), "{notes:?}");
     }
     assert_eq!(read("# why\na,b\n1,2\n", FormatOptions::default(), &[]).unwrap().1, [""; 0]);
+}
+
+/// Each file is named after the library that wrote it. It has a merged title, a merged cell, a number in the format `000`
+/// (text in `.xls`), an error, a hidden row and a column of formulas.
+#[test]
+fn a_workbook_gives_what_a_spreadsheet_shows_or_says_why_not() {
+    for (content, stored, is_certain) in [
+        (&include_bytes!("fixtures/openpyxl.xlsx")[..], "", true),
+        (include_bytes!("fixtures/xlsxwriter.xlsx"), "0", true),
+        (include_bytes!("fixtures/odfpy.ods"), "", true),
+        (include_bytes!("fixtures/xlwt.xls"), "", false),
+    ] {
+        let (rows, notes) = read(content, FormatOptions::default(), &["group", "dose"]).unwrap();
+        assert_eq!(rows, "group|id|dose|twice / a & b|007|1|? / a & b|8|#N/A|? / c|9|3|?".replace('?', stored));
+        let expected = ["f:4: `#N/A`", "f:3: the formula in column `twice`", "f:5: this row is hidden", "f:2 is read"];
+        assert!(
+            notes.len() == 4 && notes.iter().zip(expected).all(|(note, start)| note.starts_with(start)),
+            "{notes:?}"
+        );
+        let used = read(content, FormatOptions::default(), &["twice"]);
+        assert_eq!(used.is_err_and(|message| message.contains("`twice` was never calculated")), is_certain);
+    }
+}
+
+#[test]
+fn repeated_cells_are_counted_before_they_are_expanded() {
+    let repeated = |rows: u32, columns: u32, text: &str| {
+        let mut file = zip::ZipWriter::new(Cursor::new(Vec::new()));
+        file.start_file("content.xml", zip::write::SimpleFileOptions::default()).unwrap();
+        let cell = format!("<table-cell number-columns-repeated='{columns}'><p>{text}</p></table-cell>");
+        write!(file, "<table><table-row number-rows-repeated='{rows}'>{cell}</table-row></table>").unwrap();
+        read(file.finish().unwrap().into_inner(), FormatOptions::default(), &[])
+    };
+    assert_eq!(repeated(3, 1, "a<s c='2'/>b").unwrap().0, "a  b / a  b / a  b");
+    assert!(repeated(u32::MAX, u32::MAX, "a").unwrap_err().contains("20000000 cells"));
+    assert!(repeated(1_000_000, 1, &"a".repeat(1_000)).unwrap_err().contains("256 MiB"));
+    assert!(repeated(1, 1, "a<s c='4000000000'/>").unwrap_err().contains("1 MiB"));
 }

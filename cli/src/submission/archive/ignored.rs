@@ -2,26 +2,42 @@
 //!
 //! 1. `.git` is never shipped.
 //! 2. `.millgridignore` files, of which `!` lines re-include what a later rule would leave out.
-//! 3. The project's `uv.lock` and `.python-version` are shipped.
-//! 4. `.gitignore` files, in the project and above it in its repository.
+//! 3. The project's lock files and `.python-version` are shipped.
+//! 4. `.gitignore` files, in the project and above it in its repository. They don't apply to tracked files.
 //! 5. Virtual environments, bytecode, `.env` files and private keys are left out.
 
 use std::{
-    fs::File,
+    collections::{BTreeSet, HashSet},
+    fs::{File, FileType},
     io::Read,
+    os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
 };
 
-use ignore::gitignore::{Gitignore, GitignoreBuilder};
-
+use super::{pattern::Pattern, tracked};
 use crate::{failure::Failure, local::files};
 
 const OWN_FILE: &str = ".millgridignore";
 const GIT_FILE: &str = ".gitignore";
 /// Projects often keep these out of git, but their environment depends on them.
-const ENVIRONMENT_FILES: [&str; 2] = ["uv.lock", ".python-version"];
+const ENVIRONMENT_FILES: [&str; 3] = ["uv.lock", "pixi.lock", ".python-version"];
 /// The suffixes of `.env.*` files that hold no secrets by convention.
 const EXAMPLES: [&str; 3] = ["example", "sample", "template"];
+/// The ends of paths that often hold credentials. A build may need them, so they are shipped.
+const CREDENTIALS: [&str; 12] = [
+    ".netrc",
+    "_netrc",
+    ".pypirc",
+    ".npmrc",
+    ".pgpass",
+    ".git-credentials",
+    ".s3cfg",
+    ".Renviron",
+    "kaggle.json",
+    ".aws/credentials",
+    ".docker/config.json",
+    ".kube/config",
+];
 /// The start of a file that is searched for the header of a private key.
 const KEY_HEADER_BYTES: u64 = 100;
 
@@ -29,57 +45,83 @@ const KEY_HEADER_BYTES: u64 = 100;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     Shipped,
+    /// The file is shipped, with a warning that it may hold credentials.
+    Sensitive,
     Ignored,
     /// The file is left out because it looks like a secret, which the submitter is told.
     Secret,
 }
 
-/// The ignore files that apply in one directory, outermost first.
+/// The rules that apply in one directory.
+#[derive(Default)]
 pub(super) struct Rules {
     root: PathBuf,
-    own: Vec<Gitignore>,
-    git: Vec<Gitignore>,
+    /// The directory and those above it, outermost first.
+    levels: Vec<Level>,
+    /// The tracked files, and the directories above them.
+    tracked: HashSet<PathBuf>,
+    /// Remarks for the submitter.
+    pub notes: BTreeSet<String>,
+}
+
+#[derive(Default)]
+struct Level {
+    own: Vec<Pattern>,
+    git: Vec<Pattern>,
+    /// A `!` line of `.millgridignore` matches this directory or one above it, so `.gitignore` doesn't apply.
+    is_reincluded: bool,
+    /// `.gitignore` matches this directory or one above it, so only tracked files are shipped.
+    is_excluded: bool,
 }
 
 impl Rules {
     /// The rules of the directories above a project, up to the root of its repository.
     pub fn above(root: &Path) -> Result<Self, Failure> {
+        let mut rules = Self { root: root.to_owned(), ..Self::default() };
         let levels = root.ancestors().position(|directory| directory.join(".git").exists()).unwrap_or(0);
-        let directories: Vec<&Path> = root.ancestors().skip(1).take(levels).collect();
-        let git = directories.into_iter().rev().map(|directory| read(directory, GIT_FILE)).collect::<Result<_, _>>()?;
-        Ok(Self { root: root.to_owned(), own: Vec::new(), git })
+        for directory in root.ancestors().skip(1).take(levels) {
+            let git = rules.read(directory, GIT_FILE)?;
+            rules.levels.insert(0, Level { git, ..Level::default() });
+        }
+        if levels > 0 {
+            rules.add_tracked(root);
+        }
+        Ok(rules)
     }
 
     /// Adds the rules of a directory, until [`Rules::leave`].
     pub fn enter(&mut self, directory: &Path) -> Result<(), Failure> {
-        self.own.push(read(directory, OWN_FILE)?);
-        self.git.push(read(directory, GIT_FILE)?);
+        if directory.join(".git").exists() {
+            self.add_tracked(directory);
+        }
+        let level = Level {
+            own: self.read(directory, OWN_FILE)?,
+            git: self.read(directory, GIT_FILE)?,
+            is_reincluded: self.ignores(|level| &level.own, directory, true) == Some(false)
+                || self.levels.last().is_some_and(|level| level.is_reincluded),
+            is_excluded: directory != self.root && self.git_ignores(directory, true),
+        };
+        self.levels.push(level);
         Ok(())
     }
 
     pub fn leave(&mut self) {
-        self.own.pop();
-        self.git.pop();
+        self.levels.pop();
     }
 
     /// Decides on an entry of the directory that was entered last.
-    pub fn verdict(&self, path: &Path, kind: std::fs::FileType) -> Verdict {
+    pub fn verdict(&self, path: &Path, kind: FileType) -> Verdict {
         let (name, is_directory) = (path.file_name().unwrap_or_default().to_string_lossy(), kind.is_dir());
-        let ignores = |files: &[Gitignore]| {
-            let mut matches = files.iter().rev().map(|file| file.matched(path, is_directory));
-            matches.find(|found| !found.is_none()).map(|found| found.is_ignore())
-        };
         if name == ".git" {
             return Verdict::Ignored;
         }
-        if let Some(is_ignored) = ignores(&self.own) {
+        if let Some(is_ignored) = self.ignores(|level| &level.own, path, is_directory) {
             return if is_ignored { Verdict::Ignored } else { Verdict::Shipped };
         }
         if ENVIRONMENT_FILES.contains(&&*name) && path.parent() == Some(self.root.as_path()) {
             return Verdict::Shipped;
         }
-        // `!data/` also brings back the files in it that `.gitignore` matches by `data/*` or `*.csv`.
-        if ignores(&self.git) == Some(true) && !self.is_in_reincluded(path) {
+        if !self.tracked.contains(path) && self.git_ignores(path, is_directory) {
             return Verdict::Ignored;
         }
         if is_directory {
@@ -87,36 +129,101 @@ impl Rules {
             return if is_environment || name == "__pycache__" { Verdict::Ignored } else { Verdict::Shipped };
         }
         let is_dotenv = name == ".env" || name.strip_prefix(".env.").is_some_and(|suffix| !EXAMPLES.contains(&suffix));
-        if kind.is_file() && (is_dotenv || is_private_key(path)) { Verdict::Secret } else { Verdict::Shipped }
+        match kind.is_file() {
+            true if is_dotenv || is_private_key(path) => Verdict::Secret,
+            true if CREDENTIALS.iter().any(|end| path.ends_with(end)) => Verdict::Sensitive,
+            _ => Verdict::Shipped,
+        }
     }
 
-    fn is_in_reincluded(&self, path: &Path) -> bool {
-        path.ancestors().skip(1).any(|directory| {
-            let applies = |file: &&Gitignore| directory.parent().is_some_and(|parent| parent.starts_with(file.path()));
-            self.own.iter().filter(applies).any(|file| file.matched(directory, true).is_whitelist())
+    fn git_ignores(&self, path: &Path, is_directory: bool) -> bool {
+        let level = self.levels.last().filter(|level| !level.is_reincluded);
+        level.is_some_and(|level| {
+            level.is_excluded || self.ignores(|level| &level.git, path, is_directory) == Some(true)
         })
+    }
+
+    /// The effect of the last matching line in the nearest file that has one.
+    fn ignores(&self, file: fn(&Level) -> &Vec<Pattern>, path: &Path, is_directory: bool) -> Option<bool> {
+        let names: Vec<&[u8]> = path.iter().map(OsStrExt::as_bytes).collect();
+        self.levels.iter().rev().zip((0..names.len()).rev()).find_map(|(level, start)| {
+            Some(file(level).iter().rfind(|pattern| pattern.matches(&names[start..], is_directory))?.ignores)
+        })
+    }
+
+    fn add_tracked(&mut self, directory: &Path) {
+        let files = tracked::below(directory).unwrap_or_else(|reason| {
+            self.notes
+                .insert(format!("files that `.gitignore` matches are left out even if git tracks them ({reason})"));
+            Vec::new()
+        });
+        for mut path in files {
+            while self.tracked.insert(path.clone()) && path.pop() {}
+        }
+    }
+
+    /// The patterns of one ignore file; none if it doesn't exist.
+    fn read(&mut self, directory: &Path, name: &str) -> Result<Vec<Pattern>, Failure> {
+        let (path, mut patterns) = (directory.join(name), Vec::new());
+        if !path.is_file() {
+            return Ok(patterns);
+        }
+        let text = files::read_settings(&path).map_err(|error| Failure::file("read", &path, &error))?;
+        if text.contains(&0) {
+            return Err(Failure::usage("", format!("{} is not UTF-8 text", path.display())).hint("save it as UTF-8"));
+        }
+        let end = if name == GIT_FILE || text.contains(&b'\n') { b'\n' } else { b'\r' };
+        let lines = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&text).split(|byte| *byte == end);
+        for (line, number) in lines.map(|line| line.strip_suffix(b"\r").unwrap_or(line)).zip(1..) {
+            let place = || format!("{}:{number}: `{:.100}`", path.display(), String::from_utf8_lossy(line));
+            match Pattern::parse(line) {
+                Ok(Some(pattern)) => {
+                    if b"{,}".iter().all(|byte| line.contains(byte)) {
+                        self.notes.insert(format!(
+                            "{} matches literal braces, as in git; write a line for each name",
+                            place()
+                        ));
+                    }
+                    patterns.push(pattern);
+                }
+                Err(_) if name == OWN_FILE => {
+                    return Err(Failure::usage("", format!("{} is not a valid pattern", place()))
+                        .hint("write patterns as in `.gitignore`"));
+                }
+                // Git skips a pattern that is invalid.
+                Ok(None) | Err(_) => {}
+            }
+        }
+        Ok(patterns)
     }
 }
 
-/// The rules of one ignore file; none if it doesn't exist.
-fn read(directory: &Path, name: &str) -> Result<Gitignore, Failure> {
-    let path = directory.join(name);
-    if !path.is_file() {
-        return Ok(Gitignore::empty());
-    }
-    let text = files::read_settings(&path).map_err(|error| Failure::file("read", &path, &error))?;
-    let wrong = |what: String| Failure::usage("", format!("{}{what}", path.display()));
-    if text.contains(&0) {
-        return Err(wrong(" is not UTF-8 text".to_owned()).hint("save it as UTF-8"));
-    }
-    let (text, mut builder) = (String::from_utf8_lossy(&text), GitignoreBuilder::new(directory));
-    for (line, number) in text.trim_start_matches('\u{feff}').lines().flat_map(|line| line.split('\r')).zip(1..) {
-        // Git skips a pattern that is invalid.
-        if let Some(error) = builder.add_line(None, line).err().filter(|_| name == OWN_FILE) {
-            return Err(wrong(format!(":{number}: {error}")).hint("write patterns as in `.gitignore`"));
+/// The lines that make a project ship one of its files, each with the `.millgridignore` to append it to. A file's own
+/// line is not enough if a directory above it is left out. `None` if no line can.
+pub fn lines_to_ship(project: &Path, file: &Path) -> Option<Vec<(String, PathBuf)>> {
+    let root = project.canonicalize().ok()?;
+    let (mut rules, mut path, mut lines) = (Rules::above(&root).ok()?, root.clone(), Vec::new());
+    // The nearest `.millgridignore` overrides the others.
+    let (mut level, mut directory) = (rules.levels.len(), root.clone());
+    for name in file.iter().filter(|name| *name != ".") {
+        if name == ".." || name == ".git" || path.is_symlink() {
+            return None;
+        }
+        if path.join(OWN_FILE).is_file() {
+            (level, directory) = (rules.levels.len(), path.clone());
+        }
+        rules.enter(&path).ok()?;
+        path.push(name);
+        let kind = path.symlink_metadata().ok()?.file_type();
+        if matches!(rules.verdict(&path, kind), Verdict::Ignored | Verdict::Secret) {
+            let below = path.strip_prefix(&directory).ok()?.to_str()?.to_owned();
+            let escaped = "\\*?[ ".chars().fold(below, |text, special| text.replace(special, &format!("\\{special}")));
+            let line = format!("!/{escaped}{}", if kind.is_dir() { "/" } else { "" });
+            rules.levels[level].own.extend(Pattern::parse(line.as_bytes()).ok()?);
+            lines.push((line, directory.strip_prefix(&root).ok()?.join(OWN_FILE)));
         }
     }
-    builder.build().map_err(|error| wrong(format!(": {error}")))
+    Some(lines)
 }
 
 fn is_private_key(path: &Path) -> bool {

@@ -32,6 +32,10 @@ pub(super) struct Listing {
     pub size: u64,
     /// The files that were left out because they look like secrets.
     secrets: Vec<PathBuf>,
+    /// The files that are sent although they may hold credentials.
+    sensitive: Vec<PathBuf>,
+    /// Remarks on the ignore rules.
+    rule_notes: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -58,11 +62,19 @@ impl Listing {
             0 => ArchiveFormat::File,
             _ => ArchiveFormat::Executable,
         };
-        let mut listing =
-            Self { root: root.clone(), format, entries: Vec::new(), size: found.len(), secrets: Vec::new() };
+        let mut listing = Self {
+            root: root.clone(),
+            format,
+            entries: Vec::new(),
+            size: found.len(),
+            secrets: Vec::new(),
+            sensitive: Vec::new(),
+            rule_notes: Vec::new(),
+        };
         if found.is_dir() {
             let mut rules = is_project.then(|| Rules::above(&root)).transpose()?;
             listing.add_directory(&root, &mut rules)?;
+            listing.rule_notes.extend(rules.into_iter().flat_map(|rules| rules.notes));
             listing.size = content::tar_size(&listing.entries).map_err(unreadable(&root))?;
         }
         Ok(listing)
@@ -78,6 +90,7 @@ impl Listing {
             let path = local.strip_prefix(&self.root).unwrap_or(&local).to_owned();
             match rules.as_ref().map_or(Verdict::Shipped, |rules| rules.verdict(&local, found.file_type())) {
                 Verdict::Shipped => {}
+                Verdict::Sensitive => self.sensitive.push(path.clone()),
                 Verdict::Ignored => continue,
                 Verdict::Secret => {
                     self.secrets.push(path);
@@ -132,7 +145,10 @@ impl Listing {
         });
         let empty = (self.format == ArchiveFormat::Tar && self.entries.is_empty())
             .then(|| "it has no files to send".to_owned());
-        [secrets, links, empty].into_iter().flatten().collect()
+        let sensitive = names(self.sensitive.iter()).map(|names| {
+format!("files that may hold credentials are sent: {names}; list them in `.millgridignore`, with `!` if tasks need them")
+});
+        [secrets, sensitive, links, empty].into_iter().flatten().chain(self.rule_notes.iter().cloned()).collect()
     }
 
     fn sizes(&self) -> impl Iterator<Item = (u64, &Path)> {

@@ -1,7 +1,7 @@
 //! Serde's view of a [`Field`]. Unlike `toml`'s own deserializer, it expands variables, keeps numbers as they are written
 //! and tables in their order, and suggests a key for a misspelt one.
 
-use std::{fmt::Display, vec};
+use std::fmt::Display;
 
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, IntoDeserializer, Visitor};
 use serde_json::Value;
@@ -150,15 +150,19 @@ impl<'de> de::VariantAccess<'de> for &Field<'_> {
 }
 
 /// The elements of a list or the entries of a table.
-struct Children<'d> {
-    rest: vec::IntoIter<Field<'d>>,
+struct Children<'d, I> {
+    rest: I,
     current: Option<Field<'d>>,
     expands_keys: bool,
 }
 
-impl<'d> Children<'d> {
+impl<'d, I: Iterator<Item = Field<'d>>> Children<'d, I> {
     /// An error gets the position of the child that was being read.
-    fn visit<T>(fields: Vec<Field<'d>>, expands_keys: bool, visit: impl FnOnce(&mut Self) -> Read<T>) -> Read<T> {
+    fn visit<T>(
+        fields: impl IntoIterator<IntoIter = I>,
+        expands_keys: bool,
+        visit: impl FnOnce(&mut Self) -> Read<T>,
+    ) -> Read<T> {
         let mut children = Self { rest: fields.into_iter(), current: None, expands_keys };
         visit(&mut children).map_err(|error| match &children.current {
             Some(field) => error.at(field).into(),
@@ -167,7 +171,7 @@ impl<'d> Children<'d> {
     }
 }
 
-impl<'de> de::SeqAccess<'de> for Children<'_> {
+impl<'de, 'd, I: Iterator<Item = Field<'d>>> de::SeqAccess<'de> for Children<'d, I> {
     type Error = ReadError;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Read<Option<S::Value>> {
@@ -176,7 +180,7 @@ impl<'de> de::SeqAccess<'de> for Children<'_> {
     }
 }
 
-impl<'de> de::MapAccess<'de> for Children<'_> {
+impl<'de, 'd, I: Iterator<Item = Field<'d>>> de::MapAccess<'de> for Children<'d, I> {
     type Error = ReadError;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Read<Option<S::Value>> {
@@ -204,7 +208,9 @@ fn json(field: &Field<'_>, depth: usize) -> Result<String, Failure> {
             word.parse::<Value>().map_err(|_| field.wrong("JSON has no such number; put it in quotes"))?;
             word
         }
-        DeValue::Array(_) => format!("[{}]", field.items()?.iter().map(json).collect::<Result<Vec<_>, _>>()?.join(",")),
+        DeValue::Array(_) => {
+            format!("[{}]", field.items()?.map(|item| json(&item)).collect::<Result<Vec<_>, _>>()?.join(","))
+        }
         DeValue::Table(_) => {
             let member = |entry: Field<'_>| Ok(format!("{}:{}", Value::from(entry.key), json(&entry)?));
             format!("{{{}}}", field.entries()?.into_iter().map(member).collect::<Result<Vec<_>, Failure>>()?.join(","))

@@ -6,6 +6,7 @@ use toml::{
     Spanned,
     de::{DeTable, DeValue},
 };
+use toml_parser::lexer::TokenKind;
 
 use super::vars::Vars;
 use crate::{
@@ -15,6 +16,12 @@ use crate::{
 
 /// Bytes that each element of a list or table counts toward what a file expands to, beside its text.
 const ELEMENT_BYTES: usize = 16;
+/// Keys, values, punctuation marks and gaps of a file. The parser takes about 100 bytes for each.
+const MAX_TOKENS: usize = 5_000_000;
+/// Tables and lists of a file. The parser takes over 1 KiB for a table, which can be written in two bytes.
+const MAX_TABLES: usize = 250_000;
+/// Keys of one table.
+const MAX_KEYS: usize = 250_000;
 /// The tables that a job merges with their defaults key by key. Any other value replaces its default.
 const MERGED_TABLES: [&str; 5] = ["labels", "env", "secrets", "resources", "retry"];
 
@@ -30,6 +37,7 @@ pub struct Document<'t> {
 impl<'t> Document<'t> {
     /// Parses the text as TOML.
     pub fn parse(self) -> Result<Spanned<DeTable<'t>>, Failure> {
+        self.check_size()?;
         DeTable::parse(self.text).map_err(|error| {
             let span = error.span().unwrap_or(0..0);
             let (place, excerpt) = self.show(&span);
@@ -38,6 +46,28 @@ impl<'t> Document<'t> {
                 .hint("strings go in double quotes, lists in `[ ]`; `millgrid job export JOB` prints an example")
                 .excerpt(excerpt)
         })
+    }
+
+    fn check_size(self) -> Result<(), Failure> {
+        let (mut tables, mut dots) = (0, 0);
+        for (tokens, token) in toml_parser::Source::new(self.text).lex().enumerate() {
+            match token.kind() {
+                TokenKind::LeftCurlyBracket | TokenKind::LeftSquareBracket => tables += 1,
+                // A dot makes a table in a key, but not in a number.
+                TokenKind::Dot => dots += 1,
+                TokenKind::Equals | TokenKind::RightSquareBracket => tables += std::mem::take(&mut dots),
+                TokenKind::Comma | TokenKind::Newline => dots = 0,
+                _ => {}
+            }
+            let (most, what) = match (tokens > MAX_TOKENS, tables > MAX_TABLES) {
+                (true, _) => (MAX_TOKENS, "keys, values, punctuation marks and gaps"),
+                (_, true) => (MAX_TABLES, "tables and lists"),
+                _ => continue,
+            };
+            return Err(Failure::usage("", format!("{}: more than {most} {what}", self.name))
+                .hint("split the file, or move a sweep's values to a file of rows: `array = { jsonl = FILE }`"));
+        }
+        Ok(())
     }
 
     /// `FILE:LINE`, and the line with the place marked.
@@ -134,11 +164,11 @@ impl<'d> Field<'d> {
     }
 
     /// The elements of a list.
-    pub fn items(&self) -> Result<Vec<Self>, Failure> {
+    pub fn items(&self) -> Result<impl Iterator<Item = Self>, Failure> {
         match self.value.get_ref() {
             DeValue::Array(items) => {
                 self.charge(items.len().saturating_mul(ELEMENT_BYTES))?;
-                Ok(items.iter().map(|value| Field { value, ..self.clone() }).collect())
+                Ok(items.iter().map(|value| Field { value, ..self.clone() }))
             }
             DeValue::String(text) => {
                 let words = shlex::split(text).unwrap_or_else(|| vec![text.to_string()]);
@@ -157,6 +187,9 @@ impl<'d> Field<'d> {
                 self.wrong(format!("{} instead of a table such as `{{ a = ... }}`", kind(self.value.get_ref())))
             );
         };
+        if table.len() > MAX_KEYS {
+            return Err(self.wrong(format!("{} keys, {MAX_KEYS} at most", table.len())).hint("split the file"));
+        }
         let dot = if self.name.is_empty() { "" } else { "." };
         let mut own = Vec::new();
         for (key, value) in table {

@@ -2,17 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::v1::{DependencyCondition, submit_jobs_request::Edge};
+use proto::v1::{DependencyCondition, Input, submit_jobs_request::Edge};
 
-use super::{format::After, job::Job};
+use super::{document::Field, format::After, job::Job};
 use crate::{
     failure::Failure,
-    grammar::{numbers::AfterExit, selector::JobRef, words},
-    submission::options::Options,
+    grammar::{numbers::AfterExit, selector::JobRef, staging::StagedInput, words},
+    submission::{build::PreparedJob, options::Options},
 };
 
 /// Sorts the jobs topologically, otherwise keeping the file's order. Returns their indexes in the file, and the edges
-/// by positions in the new order. Dependencies on existing jobs are added to each job's options.
+/// by positions in the new order. Dependencies on existing jobs are added to each job's options. An input that
+/// names another job of the file gets its `jobs_back`, and waits for that job's success unless `after` names it.
 pub fn order(jobs: &mut [Job<'_>]) -> Result<(Vec<usize>, Vec<Edge>), Failure> {
     let mut ids = BTreeMap::new();
     for (number, job) in jobs.iter().enumerate() {
@@ -23,23 +24,24 @@ pub fn order(jobs: &mut [Job<'_>]) -> Result<(Vec<usize>, Vec<Edge>), Failure> {
         }
     }
     let mut waits: Vec<Vec<(usize, After)>> = Vec::with_capacity(jobs.len());
-    for job in jobs.iter_mut() {
+    let mut links: Vec<(usize, usize, usize)> = Vec::new();
+    for (number, job) in jobs.iter_mut().enumerate() {
         let mut of_file = Vec::new();
         for after in std::mem::take(&mut job.after) {
             match (ids.get(&after.job), after.job.parse()) {
                 (Some(other), _) => of_file.push((*other, after)),
                 (None, Ok(known)) => wait_for(&mut job.options, known, &after),
-                (None, Err(_)) => {
-                    let hint = match words::nearest(&after.job, ids.keys().map(String::as_str)) {
-                        Some(near) => format!("did you mean `{near}`?"),
-                        None => "name a job's `id`, or the number of one that was submitted before".to_owned(),
-                    };
-                    return Err(job
-                        .field
-                        .nearest(["after", &after.job])
-                        .wrong(format!("no job of this file is called `{}`", after.job))
-                        .hint(hint));
-                }
+                (None, Err(_)) => return Err(unknown(&job.field.nearest(["after", &after.job]), &after.job, &ids)),
+            }
+        }
+        for (at, input) in job.options.input.iter_mut().enumerate() {
+            let StagedInput::Fetched(input) = input else { continue };
+            let Some((id, other)) = producer(input, &ids, &job.field)? else { continue };
+            input.source.replace_range(.."job:".len() + id.len(), "job:0");
+            links.push((number, at, other));
+            if !of_file.iter().any(|(known, _)| *known == other) {
+                of_file
+                    .push((other, After { job: id, condition: DependencyCondition::Success, exit_codes: Vec::new() }));
             }
         }
         waits.push(of_file);
@@ -47,6 +49,11 @@ pub fn order(jobs: &mut [Job<'_>]) -> Result<(Vec<usize>, Vec<Edge>), Failure> {
     let order = sorted(&waits).map_err(|left| cycle(jobs, &waits, &left))?;
     let mut position = vec![0; jobs.len()];
     order.iter().enumerate().for_each(|(at, job)| position[*job] = at as u32);
+    for (job, at, other) in links {
+        if let StagedInput::Fetched(input) = &mut jobs[job].options.input[at] {
+            input.jobs_back = position[job] - position[other];
+        }
+    }
     let edges = waits.iter().enumerate().flat_map(|(job, waits)| waits.iter().map(move |wait| (job, wait)));
     let edge = |(job, (other, after)): (usize, &(usize, After))| Edge {
         from: position[*other],
@@ -56,6 +63,47 @@ pub fn order(jobs: &mut [Job<'_>]) -> Result<(Vec<usize>, Vec<Edge>), Failure> {
     };
     let edges = edges.map(edge).collect();
     Ok((order, edges))
+}
+
+/// Refuses an input from a job that has no outputs. The jobs are in their order of submission.
+pub fn check_outputs(jobs: &[PreparedJob]) -> Result<(), Failure> {
+    for (position, job) in jobs.iter().enumerate() {
+        for input in job.spec.inputs.iter().filter(|input| input.jobs_back > 0) {
+            let other = &jobs[position - input.jobs_back as usize].spec;
+            if other.outputs.is_empty() {
+                let message = format!("the input `{}` comes from `{}`, which has no outputs", input.path, other.name);
+                return Err(
+                    Failure::usage("", message).hint("give that job some, e.g. `outputs = { \"results/\" = true }`")
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The id and the index in the file of the job in a source `job:ID[.INDEX]/PATH`; `None` for any other source.
+fn producer(input: &Input, ids: &BTreeMap<String, usize>, job: &Field<'_>) -> Result<Option<(String, usize)>, Failure> {
+    let Some((task, _)) = input.source.strip_prefix("job:").and_then(|rest| rest.split_once('/')) else {
+        return Ok(None);
+    };
+    // Both an id and a placeholder may contain dots.
+    let fixed = task.split('{').next().unwrap_or(task);
+    let indexed = fixed.rsplit_once('.').filter(|(_, index)| index.bytes().all(|byte| byte.is_ascii_digit()));
+    let id = indexed.map_or(task, |(id, _)| id);
+    if matches!(id.parse(), Ok(JobRef::Id(_))) {
+        return Ok(None);
+    }
+    let found = ids.get_key_value(task).or(ids.get_key_value(id));
+    let (id, other) = found.ok_or_else(|| unknown(&job.nearest(["inputs", &input.path]), id, ids))?;
+    Ok(Some((id.clone(), *other)))
+}
+
+fn unknown(field: &Field<'_>, id: &str, ids: &BTreeMap<String, usize>) -> Failure {
+    let hint = match words::nearest(id, ids.keys().map(String::as_str)) {
+        Some(near) => format!("did you mean `{near}`?"),
+        None => "name a job's `id`, or the number of one that was submitted before".to_owned(),
+    };
+    field.wrong(format!("no job of this file is called `{id}`")).hint(hint)
 }
 
 /// A topological sort that always takes the first ready job in the file. On a cycle, it returns the number of unmet

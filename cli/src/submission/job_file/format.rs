@@ -71,7 +71,7 @@ pub struct ScheduleTable {
 #[schemars(rename = "job", extend("anyOf" = required_each(&["command", "script", "image"])))]
 #[schemars(extend("not" = { "required": ["command", "script"] }))]
 pub struct JobTable {
-    /// The job's name within this file, by which `after` refers to it.
+    /// The job's name within this file, by which `after` and inputs such as `job:ID/PATH` refer to it.
     #[schemars(extend("pattern" = "^[A-Za-z0-9_.-]+$", "not" = { "pattern": "^([0-9]+|last)$" }))]
     pub id: Option<Verbatim>,
     /// The program and its arguments.

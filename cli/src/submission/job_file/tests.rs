@@ -46,6 +46,32 @@ fn read_text(text: &str, set: &[(&str, &str)]) -> Result<Flow, Failure> {
 }
 
 #[test]
+fn an_input_from_another_job_of_the_file_waits_for_it() {
+    let flow = |source: &str, more: &str| {
+        let job = |id: &str, rest: &str| format!("[[job]]\nid = '{id}'\ncommand = ['x']\n{rest}\n");
+        let merge = job("merge", &format!("inputs = {{ a = '{source}', b = '{source}' }}\n{more}"));
+        read_text(&[merge, job("map.v2", "outputs.x = true"), job("bare", "")].concat(), &[])
+    };
+    for rest in ["/x", "/", ".7/x", ".{index}/x", ".{task.id}/"] {
+        let flow = flow(&format!("job:map.v2{rest}"), "after.bare = 'any'").unwrap();
+        assert_eq!(
+            flow.jobs[2].spec.inputs[0],
+            Input { source: format!("job:0{rest}"), path: "a".into(), jobs_back: 2 }
+        );
+        let edges = Vec::from_iter(flow.edges.iter().map(|edge| (edge.from, edge.to, edge.condition())));
+        assert_eq!(edges, [(1, 2, DependencyCondition::Any), (0, 2, DependencyCondition::Success)]);
+    }
+    let explicit = flow("job:map.v2/", "after.'map.v2' = 'any'").unwrap().edges;
+    assert_eq!(Vec::from_iter(explicit.iter().map(Edge::condition)), [DependencyCondition::Any]);
+    assert!(flow("job:41.7/x", "").unwrap().edges.is_empty());
+    for (source, problem) in
+        [("job:mop.1/", "called `mop`"), ("job:merge/", "never start"), ("job:bare/", "no outputs")]
+    {
+        assert!(flow(source, "").unwrap_err().to_string().contains(problem), "{source}");
+    }
+}
+
+#[test]
 fn the_example_of_the_documentation_is_a_flow() {
     let flow = read_text(EXAMPLE, &[("batch", "x")]).unwrap();
     let [align, merge] = flow.jobs.as_slice() else { panic!("two jobs") };
@@ -269,11 +295,12 @@ fn spec() -> impl Strategy<Value = JobSpec> {
             max_failures: limit * 2,
             inputs: inputs
                 .iter()
-                .map(|(path, key)| Input { source: format!("s3://b/{key}"), path: path.to_string() })
+                .map(|(path, key)| Input { source: format!("s3://b/{key}"), path: path.to_string(), jobs_back: 0 })
                 .collect(),
             outputs: (places.iter().enumerate())
                 .map(|(at, (glob, key))| Output {
                     glob: glob.clone(),
+                    to_grid: false,
                     prefix: format!("s3://b/{key}"),
                     optional: at > 1,
                     stream: at % 2 == 1,

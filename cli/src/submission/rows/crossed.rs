@@ -44,7 +44,7 @@ pub(super) fn read(axes: &[Axis], zip: bool, spec: &JobSpec, writer: &mut Writer
             }
         }
     }
-    Ok(ReadSummary { columns, notes: Vec::new() })
+    Ok(ReadSummary { columns, notes: axes.iter().filter_map(Axis::warning).collect() })
 }
 
 fn zipped(axes: &[Axis], counts: &[u64]) -> Result<u64, Failure> {

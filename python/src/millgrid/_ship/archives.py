@@ -45,9 +45,12 @@ class Archives:
             hint = f"give your project's directory; to send a single module, write `ship=[{str(directory)!r}]`"
             raise refuse("ship", f"`{directory}` is not a directory", hint)
         secrets: list[Path] = []
+        notes: list[str] = []
         with _reading("ship", directory):
             hint = "list what tasks don't need in `.millgridignore`"
-            entries = _within_limits(listing.project(directory.resolve(), secrets), "ship", directory, hint)
+            entries = _within_limits(listing.project(directory.resolve(), secrets, notes), "ship", directory, hint)
+            for note in notes:
+                self._note(note)
             if secrets:
                 names = ", ".join(f"`{one.relative_to(directory.resolve())}`" for one in secrets[:5])
                 more = f" and {len(secrets) - 5} more" if len(secrets) > 5 else ""

@@ -9,26 +9,27 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from .._grammar import refuse
+from . import tracked
+from .pattern import Pattern
 
 #: Projects often keep these out of git, but their environment depends on them.
-_ENVIRONMENT_FILES = ("uv.lock", ".python-version")
+_ENVIRONMENT_FILES = ("uv.lock", "pixi.lock", ".python-version")
 _ENV_TEMPLATES = (".env.example", ".env.sample", ".env.template")
+#: The ends of paths that often hold credentials. A build may need them, so they are shipped, with a warning.
+_CREDENTIALS = (
+    *("/.netrc", "/_netrc", "/.pypirc", "/.npmrc", "/.pgpass", "/.git-credentials", "/.s3cfg", "/.Renviron"),
+    *("/kaggle.json", "/.aws/credentials", "/.docker/config.json", "/.kube/config"),
+)
+_MAX_FILE_BYTES = 4 << 20
 
 
 @dataclass(frozen=True)
 class _Rule:
     """One line of an ignore file."""
 
-    directory: str
-    regex: re.Pattern[str]
-    ignores: bool
-    directories_only: bool
-
-    def matches(self, path: str, is_directory: bool) -> bool:
-        found = self.regex.search(path[len(self.directory) :])
-        # pathspec also matches everything below a matching directory, and marks that with this group. It doesn't count
-        # here: `!data/` includes the directory, but not a private key in it.
-        return found is not None and not found.groupdict().get("ps_d") and (is_directory or not self.directories_only)
+    #: The bytes of the path of its directory, with a final slash.
+    start: int
+    pattern: Pattern
 
 
 @dataclass(frozen=True)
@@ -36,25 +37,34 @@ class Rules:
     """The ignore rules in force in one directory, those of the nearest file last."""
 
     project: Path
+    #: Receives remarks for the user.
+    notes: list[str]
     own: tuple[_Rule, ...] = ()
     git: tuple[_Rule, ...] = ()
     #: `.millgridignore` has re-included this directory or one above it, so `.gitignore` has no say here.
     reincluded: bool = False
+    #: `.gitignore` matches this directory or one above it, so only tracked files are shipped.
+    excluded: bool = False
+    tracked: frozenset[bytes] = frozenset()
 
     @classmethod
-    def above(cls, project: Path) -> Rules:
+    def above(cls, project: Path, notes: list[str]) -> Rules:
         """The rules of the `.gitignore` files above a project, up to the root of its repository."""
         root = next((one for one in (project, *project.parents) if os.path.lexists(one / ".git")), project)
         parents = [one for one in reversed(project.parents) if one.is_relative_to(root)]
-        return cls(project, git=tuple(rule for one in parents for rule in _read(one, ".gitignore")))
+        git = tuple(rule for one in parents for rule in _read(one, ".gitignore"))
+        return cls(project, notes, git=git, tracked=tracked.below(project, notes) if parents else frozenset())
 
     def inside(self, directory: Path) -> Rules:
         """These rules, and those of a directory's own files."""
+        of_repository = tracked.below(directory, self.notes) if os.path.lexists(directory / ".git") else None
         return replace(
             self,
             own=(*self.own, *_read(directory, ".millgridignore")),
             git=(*self.git, *_read(directory, ".gitignore")),
             reincluded=self.reincluded or _verdict(self.own, directory, True) is False,
+            excluded=directory != self.project and self._git_ignores(directory, True),
+            tracked=self.tracked | of_repository if of_repository else self.tracked,
         )
 
     def ships(self, path: Path, secrets: list[Path]) -> bool:
@@ -67,7 +77,7 @@ class Rules:
             return not ignored
         if path.name in _ENVIRONMENT_FILES and path.parent == self.project:
             return True
-        if not self.reincluded and _verdict(self.git, path, is_directory):
+        if not self.reincluded and bytes(path) not in self.tracked and self._git_ignores(path, is_directory):
             return False
         if is_directory:
             is_environment = os.path.lexists(path / "pyvenv.cfg") or os.path.isdir(path / "conda-meta")
@@ -75,35 +85,42 @@ class Rules:
         if not is_link and (_is_dotenv(path.name) or _is_private_key(path)):
             secrets.append(path)
             return False
+        if not is_link and path.as_posix().endswith(_CREDENTIALS):
+            hint = "list it in `.millgridignore`, with `!` if tasks need it"
+            self.notes.append(f"`{path.relative_to(self.project)}` is sent, and may hold credentials; {hint}")
         return True
+
+    def _git_ignores(self, path: Path, is_directory: bool) -> bool:
+        return self.excluded or bool(_verdict(self.git, path, is_directory))
 
 
 def _verdict(rules: tuple[_Rule, ...], path: Path, is_directory: bool) -> bool | None:
-    text = path.as_posix()
-    return next((rule.ignores for rule in reversed(rules) if rule.matches(text, is_directory)), None)
+    text = bytes(path) + b"/"
+    matching = (rule.pattern for rule in reversed(rules) if rule.pattern.matches(text, rule.start, is_directory))
+    return next((pattern.ignores for pattern in matching), None)
 
 
 def _read(directory: Path, name: str) -> Iterator[_Rule]:
     if not os.path.isfile(directory / name):
         return
-    # `import millgrid` must work on a worker that lacks it.
-    from pathspec.patterns.gitignore.spec import GitIgnoreSpecPattern
-
-    prefix = directory.as_posix().rstrip("/") + "/"
-    text = (directory / name).read_text("utf-8-sig", "surrogateescape")
-    if "\0" in text:
+    with (directory / name).open("rb") as file:
+        text = file.read(_MAX_FILE_BYTES + 1)
+    if len(text) > _MAX_FILE_BYTES:
+        raise refuse("ship", f"`{directory / name}` is larger than {_MAX_FILE_BYTES >> 20} MiB", "use fewer patterns")
+    if b"\0" in text:
         raise refuse("ship", f"`{directory / name}` is not UTF-8 text", "save it as UTF-8")
-    for number, line in enumerate(text.split("\n"), 1):
-        directories_only = line.rstrip(" ").endswith("/")
+    end = b"\n" if name == ".gitignore" or b"\n" in text else b"\r"
+    for number, line in enumerate(text.removeprefix(b"\xef\xbb\xbf").split(end), 1):
         try:
-            pattern = GitIgnoreSpecPattern(line.rstrip(" ")[:-1] if directories_only else line)
+            pattern = Pattern.parse(line.removesuffix(b"\r"))
         except ValueError:
             if name == ".gitignore":
                 continue  # Git skips a malformed line too.
             hint = "write patterns as in `.gitignore`"
-            raise refuse("ship", f"{directory / name}:{number}: `{line}` is not a valid pattern", hint) from None
-        if pattern.regex is not None:
-            yield _Rule(prefix, pattern.regex, bool(pattern.include), directories_only)
+            problem = f"`{os.fsdecode(line.strip())}` is not a valid pattern"
+            raise refuse("ship", f"{directory / name}:{number}: {problem}", hint) from None
+        if pattern is not None:
+            yield _Rule(len(bytes(directory).rstrip(b"/")) + 1, pattern)
 
 
 def _is_dotenv(name: str) -> bool:

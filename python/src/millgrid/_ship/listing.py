@@ -36,9 +36,9 @@ def everything(directory: Path) -> Iterator[Entry]:
     return _walk(directory, "", None, [])
 
 
-def project(directory: Path, secrets: list[Path]) -> Iterator[Entry]:
+def project(directory: Path, secrets: list[Path], notes: list[str] | None = None) -> Iterator[Entry]:
     """The entries of a project that are shipped. Files that are left out as secrets are added to `secrets`."""
-    return _walk(directory, "", Rules.above(directory), secrets)
+    return _walk(directory, "", Rules.above(directory, [] if notes is None else notes), secrets)
 
 
 def _walk(directory: Path, prefix: str, rules: Rules | None, secrets: list[Path]) -> Iterator[Entry]:
