@@ -1,12 +1,16 @@
-//! Python environments, which uv builds once per worker, owner and [`definition`] (`docs/design/shipping.md`).
+//! Environments, which uv, micromamba or pixi builds once per worker, owner and [`definition`]
+//! (`docs/design/shipping.md`).
 //!
 //! A [`build`] is a process of the keeper, with the user and the sandbox of the attempt that first needs the environment.
 //! Afterwards its [`editable`] packages are pointed at each task's own copy of the project, and the agent [seals](seal) it
 //! and adds it to the [`store`].
 
+mod activation;
 mod build;
 mod definition;
 mod editable;
+mod reads;
+mod recipe;
 mod seal;
 mod store;
 
@@ -18,15 +22,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
-use proto::v1::{Cause, JobSpec, PythonEnvironment};
+use proto::v1::{Archive, Cause, JobSpec, LocalFile, PythonEnvironment};
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
 use worker_core::{AttemptError, Task};
-use worker_keeper::protocol::{Room, Sandbox};
+use worker_keeper::protocol::Sandbox;
 
-pub use self::{build::Step, store::Environment};
+pub use self::{build::Step, recipe::wanted, store::Environment};
 use self::{
-    build::{Build, BuildError},
+    build::{Build, BuildError, Built},
+    recipe::Kind,
     store::Store,
 };
 use crate::{
@@ -87,6 +91,25 @@ pub struct Request<'a> {
 }
 
 impl Request<'_> {
+    fn kind(&self) -> Kind {
+        Kind::of(self.spec)
+    }
+
+    /// The project that the build gets. An `Env` doesn't depend on one.
+    fn project(&self) -> Option<&Archive> {
+        self.spec.project().filter(|_| self.kind() != Kind::Env)
+    }
+
+    /// The file that lists the packages, if it was sent by itself.
+    fn file(&self) -> Option<&LocalFile> {
+        self.spec.files.iter().find(|file| file.path == self.wanted.requirements || file.path == self.wanted.conda)
+    }
+
+    /// The job's number and that of its revision, which a retry may change.
+    fn revision(&self) -> (u64, u32) {
+        (self.task.key.job, self.task.job.revision)
+    }
+
     /// The owner's user; 0: the worker's own.
     fn user(&self) -> u32 {
         self.places.room.as_ref().map_or(0, TaskUser::user)
@@ -104,7 +127,7 @@ enum LastResult {
     None,
     Built(Weak<Environment>),
     Failed {
-        job: u64,
+        revision: (u64, u32),
         attempt: u32,
         at: Instant,
         summary: String,
@@ -133,7 +156,7 @@ impl Environments {
         self.store.evict();
     }
 
-    /// Finds or builds the environment, and changes `launch` to run in it. If the build fails, uv's output becomes the
+    /// Finds or builds the environment, and changes `launch` to run in it. If the build fails, its output becomes the
     /// attempt's standard error.
     pub async fn provide(&self, request: Request<'_>, launch: &mut Launch) -> Result<Arc<Environment>, AttemptError> {
         progress::doing("waits for the build of its Python environment");
@@ -143,9 +166,9 @@ impl Environments {
         let environment = match &*last {
             LastResult::Built(built) => built.upgrade().and_then(|built| self.store.find(built.name())),
             // A later attempt is a retry, which builds again.
-            LastResult::Failed { job, attempt, at, summary, output }
+            LastResult::Failed { revision, attempt, at, summary, output }
                 if key.attempt <= *attempt
-                    && at.elapsed() < if *job == key.job { JOB_FAILURE } else { OTHER_FAILURE } =>
+                    && at.elapsed() < if *revision == request.revision() { JOB_FAILURE } else { OTHER_FAILURE } =>
             {
                 return Err(failed(&request, summary, output));
             }
@@ -158,14 +181,19 @@ impl Environments {
                 Err(BuildError::Worker(failure)) => return Err(failure),
                 Err(BuildError::Job { summary, output }) => {
                     let failure = failed(&request, &summary, &output);
-                    *last =
-                        LastResult::Failed { job: key.job, attempt: key.attempt, at: Instant::now(), summary, output };
+                    *last = LastResult::Failed {
+                        revision: request.revision(),
+                        attempt: key.attempt,
+                        at: Instant::now(),
+                        summary,
+                        output,
+                    };
                     return Err(failure);
                 }
             },
         };
         *last = LastResult::Built(Arc::downgrade(&environment));
-        enter(&environment, launch);
+        activation::enter(&environment, request.kind(), launch);
         Ok(environment)
     }
 
@@ -176,22 +204,30 @@ impl Environments {
         launch: &Launch,
     ) -> Result<Arc<Environment>, BuildError> {
         let build = Build::unpack(self, request).await?;
-        let (project, requirements) = (build.project(), request.wanted.requirements.clone());
-        let definition = blocking(move || definition::of_project(settings, &project, &requirements)).await;
-        let definition = definition.map_err(|error| prepare::system("read the project", &error))?;
+        let unreadable = |error| prepare::system("read the project", &error);
+        let project = build.project();
+        let definition = blocking(move || definition::of_project(settings, &project)).await.map_err(unreadable)?;
         let turn = self.turn_to_build(definition);
         let _turn = turn.lock().await;
-        // An environment with a copy of the project's code serves only this version of the project.
-        let names = [definition, definition::of_request(request, settings)].map(|hash| hash.to_hex().to_string());
-        if let Some(found) = names.iter().find_map(|name| self.store.find(name)) {
+        // An environment serves every version of the project in which the files that its build has opened are the same.
+        let (project, earlier) = (build.project(), self.store.reads(&definition.to_hex()));
+        let shared = blocking(move || {
+            let reads = earlier.into_iter().filter_map(|paths| reads::in_project(&project, paths));
+            Ok(Vec::from_iter(reads.map(|reads| definition::with_reads(definition, &reads))))
+        });
+        // One with a copy of the project's code serves only this version.
+        let (shared, mut name) = (shared.await.map_err(unreadable)?, definition::of_request(request, settings));
+        if let Some(found) = shared.iter().chain([&name]).find_map(|name| self.store.find(&name.to_hex())) {
             return Ok(found);
         }
         progress::doing("builds its Python environment");
         let started = Instant::now();
-        let (draft, packages) = build.run(launch).await?;
-        let [shared, own] = names;
-        let name = if packages == editable::LocalPackages::Copied { own } else { shared };
-        let kept = self.store.keep(draft, name, packages == editable::LocalPackages::Editable);
+        let Built { draft, mut contents, reads } = build.run(launch).await?;
+        if let Some(reads) = reads {
+            name = definition::with_reads(definition, &reads);
+            (contents.definition, contents.reads) = (definition.to_string(), reads.into_keys().collect());
+        }
+        let kept = self.store.keep(draft, name.to_string(), contents);
         let (owner, seconds) = (&request.task.job.owner, started.elapsed().as_secs());
         tracing::info!(attempt = %request.task.key, owner, seconds, "built a Python environment");
         Ok(kept.map_err(|error| prepare::system("keep the Python environment", &error))?)
@@ -214,30 +250,13 @@ impl Environments {
     }
 }
 
-/// Activates the environment, as its `activate` script would. `uv run` in a task then uses it as it is.
-fn enter(environment: &Environment, launch: &mut Launch) {
-    let venv = environment.venv();
-    let (venv, path) = (venv.display(), launch.variable("PATH").unwrap_or(b"/usr/local/bin:/usr/bin:/bin"));
-    let variables: Vec<Bytes> = vec![
-        [format!("PATH={venv}/bin:").as_bytes(), path].concat().into(),
-        format!("VIRTUAL_ENV={venv}").into(),
-        format!("UV_PROJECT_ENVIRONMENT={venv}").into(),
-        Bytes::from_static(b"UV_NO_SYNC=1"),
-    ];
-    // A server would look for editable packages at its start, before it has a task with a project.
-    launch.fork_server.take_if(|_| environment.has_editables());
-    if let Some(server) = &mut launch.fork_server {
-        server.adapt(|_| true, &variables);
-        server.move_into(&Room::default());
-    }
-    launch.add(variables);
-}
-
 fn failed(request: &Request<'_>, summary: &str, output: &[u8]) -> AttemptError {
     if let Err(error) = files::write(&request.places.directory.join(STDERR), output, 0o600) {
         tracing::warn!(attempt = %request.task.key, "can't keep the output of a failed build: {error}");
     }
-    let detail = format!("can't build the Python environment: {summary}");
+    // The Python package raises `EnvMismatch` for these words.
+    let origin = if request.kind() == Kind::Env { " of its `Env`" } else { "" };
+    let detail = format!("can't build the Python environment{origin}: {summary}");
     AttemptError { cause: Cause::StageIn, detail, retryable: false }
 }
 

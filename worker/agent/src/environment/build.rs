@@ -1,4 +1,4 @@
-//! One build: a copy of the project, and the uv commands that make a virtual environment of it.
+//! One build: a copy of the project, and the processes that make an environment of it.
 
 use std::{
     env,
@@ -11,21 +11,24 @@ use std::{
 
 use bytes::Bytes;
 use proto::{limits::ENVIRONMENT_BUILD_MS, v1::Cause};
+use rustix::fs::{Dir, DirEntry, renameat};
 use tokio::sync::oneshot;
 use worker_core::{AttemptError, End, Exit, Key};
 use worker_keeper::protocol::Spawn;
 
 use super::{
-    Environments, Request, blocking,
+    Environments, Request, activation, blocking,
     editable::{self, LocalPackages},
+    reads::{Reads, Watch},
+    recipe::{Command, Kind, PIXI_FOLDER, Recipe},
     seal::seal,
-    store::{BUILD, Draft, VENV},
+    store::{BUILD, Contents, Draft, PROJECT, VENV},
 };
 use crate::{
     attempt::{
         cleanup::{STDERR, STDOUT},
         launch::{Launch, last_of_each},
-        prepare::{staging, system},
+        prepare::{self, staging, system},
         removal::remove_tree,
     },
     files,
@@ -35,13 +38,15 @@ use crate::{
     },
 };
 
-const PROJECT: &str = "project";
-const UV: &str = "uv";
+/// In the build's directory: the downloads of a build that has no lasting cache.
+const CACHE: &str = "cache";
+/// The job's variable with the directory of the client's interpreter, which an `Env` prefers if the worker has it.
+const CLIENT_PATH_VARIABLE: &str = "MILLGRID_ENV_PATH";
 /// The system's CA certificates on Debian and Alpine, and on Amazon Linux.
 const CA_BUNDLES: [&str; 2] = ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
 /// The least memory limit of a build. A task's own limit may be too small to unpack and compile its packages.
 const MEMORY_MIB: u64 = 2_048;
-/// The end of uv's output that is kept of a failed build. It must be a log that is short enough for a bundle.
+/// The end of the output that is kept of a failed build. It must be a log that is short enough for a bundle.
 const OUTPUT_BYTES: u64 = 32 << 10;
 
 /// A process of a build, which the agent's loop hands to the keeper. It is stopped when the receiver of `done` is dropped.
@@ -60,14 +65,29 @@ pub struct Step {
 pub(super) enum BuildError {
     /// The fault is not in the job's files, and another attempt may succeed.
     Worker(AttemptError),
-    /// uv has failed, and would fail again.
+    /// The installer has failed, and would fail again. Viewers read the summary and the history keeps it, so it never
+    /// quotes the output, which may hold secrets.
     Job { summary: String, output: Vec<u8> },
+}
+
+impl BuildError {
+    fn of_job(summary: impl Into<String>) -> Self {
+        Self::Job { summary: summary.into(), output: Vec::new() }
+    }
 }
 
 impl From<AttemptError> for BuildError {
     fn from(failure: AttemptError) -> Self {
         Self::Worker(failure)
     }
+}
+
+/// A sealed environment that is not in the store yet.
+pub(super) struct Built {
+    pub draft: Draft,
+    pub contents: Contents,
+    /// The project's files that the environment depends on; `None`: all of them.
+    pub reads: Option<Reads>,
 }
 
 pub(super) struct Build<'a> {
@@ -79,20 +99,22 @@ pub(super) struct Build<'a> {
 }
 
 impl<'a> Build<'a> {
-    /// Makes a directory with a copy of the project and of the requirements file.
+    /// Makes a directory with a copy of the project and of the environment's file.
     pub async fn unpack(environments: &'a Environments, request: &'a Request<'a>) -> Result<Self, AttemptError> {
-        let Request { task, spec, places, .. } = request;
+        let Request { task, places, .. } = request;
         let failed = |error| system("make a directory for the Python environment", &error);
         let (draft, user) = (environments.store.begin().map_err(failed)?, request.user());
         let build = Self { environments, request, draft, user };
         let directory = build.project();
         fs::create_dir_all(&directory).map_err(failed)?;
-        if let Some(project) = spec.project() {
+        if let Some(project) = request.project() {
             let unpacked =
                 request.stage.unpack(&directory, project, &places.grounds.grid_prefix, &task.job.owner).await;
             unpacked.map_err(|failure| staging(Cause::StageIn, failure))?;
         }
-        if let Some(file) = spec.files.iter().find(|file| file.path == request.wanted.requirements) {
+        if let Some(file) = request.file() {
+            // The project may have a link there.
+            prepare::make_way(&directory, &file.path);
             request.blobs.place(&directory, file).await?;
         }
         Ok(build)
@@ -108,9 +130,24 @@ impl<'a> Build<'a> {
         self.draft.folder.join(BUILD)
     }
 
-    /// Runs uv with the variables of `launch`, and seals what it has built.
-    pub async fn run(self, launch: &Launch) -> Result<(Draft, LocalPackages), BuildError> {
-        let (started, user) = (SystemTime::now(), self.user);
+    /// Runs the installer with the variables of `launch`, and seals what it has built.
+    pub async fn run(self, launch: &Launch) -> Result<Built, BuildError> {
+        let (kind, user, project) = (self.request.kind(), self.user, self.project());
+        // The variable of an `Env` could name any path.
+        if kind == Kind::Env && self.request.file().is_none() {
+            return Err(BuildError::of_job("its list of packages is not among the job's files"));
+        }
+        let recipe =
+            Recipe::new(kind, self.request.wanted, &self.root()).map_err(|error| match error.raw_os_error() {
+                Some(_) => system("list the packages of the Python environment", &error).into(),
+                None => BuildError::of_job("its list of packages is malformed"),
+            })?;
+        let watch = match self.request.project() {
+            Some(_) => blocking(move || Watch::start(&project).map(Some)).await,
+            None => Ok(None),
+        };
+        let watch = watch.inspect_err(|error| tracing::warn!("can't watch the files that a build reads: {error}"));
+        let started = SystemTime::now();
         if user != 0 {
             let folder = self.draft.folder.clone();
             let given = blocking(move || {
@@ -120,44 +157,83 @@ impl<'a> Build<'a> {
             });
             given.await.map_err(|error| system("give the build its directory", &error))?;
         }
-        let mut program = PathBuf::from(UV);
-        for arguments in self.commands() {
-            let mut exit = self.step(&program, &arguments, launch).await?;
-            if matches!(exit.end, End::CommandNotFound | End::CommandNotExecutable) {
-                program = self.copy_uv().await?;
-                exit = self.step(&program, &arguments, launch).await?;
-            }
-            self.check(&exit)?;
+        self.install(&recipe, launch).await?;
+        let (root, folder, prefix) = (self.root(), self.draft.folder.clone(), recipe.prefix);
+        if files::directory(&prefix).is_err() {
+            let summary = "it was installed elsewhere; remove settings such as pixi's `detached-environments`";
+            return Err(BuildError::of_job(summary));
         }
-        let (root, copy_of_uv) = (self.root(), self.draft.folder.join(UV));
         let finished = blocking(move || {
-            let _ = fs::remove_file(copy_of_uv);
+            let _ = fs::remove_file(folder.join(kind.tool()));
+            let reads = watch.ok().flatten().and_then(Watch::finish);
+            let printed = if kind.has_conda_packages() { files::read(&folder.join(STDOUT))? } else { Vec::new() };
             let rights = Rights::of(user)?;
-            let packages = editable::redirect(&root.join(VENV), &root.join(PROJECT), started)?;
+            let packages = editable::redirect(&prefix, &root.join(PROJECT), started)?;
             drop(rights);
-            if packages != LocalPackages::Copied {
-                remove_tree(&root.join(PROJECT))?;
-            }
-            seal(&root, user).map(|()| packages)
+            remove_leftovers(&root, packages)?;
+            seal(&root, user)?;
+            let contents = Contents {
+                prefix: Some(prefix),
+                has_editables: packages == LocalPackages::Editable,
+                activation: activation::script(&String::from_utf8_lossy(&printed)),
+                ..Contents::default()
+            };
+            Ok((contents, reads.filter(|_| packages != LocalPackages::Copied)))
         });
-        let packages = finished.await.map_err(|error| system("finish the Python environment", &error))?;
-        Ok((self.draft, packages))
+        let (contents, reads) = finished.await.map_err(|error| system("finish the Python environment", &error))?;
+        Ok(Built { draft: self.draft, contents, reads })
     }
 
-    /// The arguments of each call of uv.
-    fn commands(&self) -> Vec<Vec<String>> {
-        let (wanted, venv) = (self.request.wanted, self.root().join(VENV).display().to_string());
-        let python = (!wanted.python.is_empty()).then(|| format!("--python={}", wanted.python));
-        if wanted.requirements.is_empty() {
-            // A lock file that is out of date is an error: workers must not each resolve versions of their own.
-            let locked = self.project().join("uv.lock").exists().then(|| "--locked".to_owned());
-            return vec![["sync".to_owned()].into_iter().chain(locked).chain(python).collect()];
+    /// Runs the recipe with the tool on the task's `PATH`, or else with the worker's, or else without one.
+    async fn install(&self, recipe: &Recipe, launch: &Launch) -> Result<(), BuildError> {
+        let tool = self.request.kind().tool();
+        if self.run_all(tool, None, &recipe.commands, launch).await? {
+            return Ok(());
         }
-        let install = [format!("--python={venv}"), format!("--requirement=./{}", wanted.requirements)];
-        vec![
-            ["venv".to_owned(), venv].into_iter().chain(python).collect(),
-            ["pip", "install"].map(str::to_owned).into_iter().chain(install).collect(),
-        ]
+        let copy = self.copy_tool(tool).await?;
+        if copy.is_some() && self.run_all(tool, copy.as_deref(), &recipe.commands, launch).await? {
+            return Ok(());
+        }
+        let summary = match (recipe.fallback.is_empty(), copy) {
+            (false, _) if self.run_all("pip", None, &recipe.fallback, launch).await? => return Ok(()),
+            (false, _) => {
+                "the client's version of Python is not on this worker, nor is uv, which could get it".to_owned()
+            }
+            (true, Some(_)) => format!("the worker's {tool} doesn't run here; install {tool} in the job's image"),
+            (true, None) => {
+                format!("{tool} is not installed on this worker; put it on the worker's PATH, or into the job's image")
+            }
+        };
+        Err(BuildError::of_job(summary))
+    }
+
+    /// Runs commands of a tool, each with `program` in place of its own if that is given. False: one can't be started.
+    async fn run_all(
+        &self,
+        tool: &str,
+        program: Option<&Path>,
+        commands: &[Command],
+        launch: &Launch,
+    ) -> Result<bool, BuildError> {
+        for command in commands {
+            let exit = self.step(program.unwrap_or(Path::new(&command[0])), &command[1..], launch).await?;
+            let summary = match exit.end {
+                End::ExitCode if exit.exit_code == 0 => continue,
+                End::CommandNotFound | End::CommandNotExecutable => return Ok(false),
+                End::ExitCode => format!("{tool} exited with {}; its output is in the task's log", exit.exit_code),
+                End::Signal => format!("{tool} was killed by signal {} {}", exit.signal, exit.detail),
+                End::TimeLimit => format!("{tool} took more than {} minutes", ENVIRONMENT_BUILD_MS / 60_000),
+                End::OutOfMemory => format!("{tool} ran out of memory; raise `--mem` above {MEMORY_MIB}M"),
+                End::Stopped | End::Expired | End::NotStarted => {
+                    let why = io::Error::other(format!("{tool} was stopped or not started {}", exit.detail));
+                    return Err(system("build the Python environment", &why).into());
+                }
+            };
+            // `python -m venv` complains on its standard output.
+            let mut tails = [STDERR, STDOUT].into_iter().flat_map(|name| tail(&self.draft.folder.join(name)));
+            return Err(BuildError::Job { summary, output: tails.find(|tail| !tail.is_empty()).unwrap_or_default() });
+        }
+        Ok(true)
     }
 
     /// The task's variables, secrets included, between defaults that they may override and settings that they may not.
@@ -167,17 +243,28 @@ impl<'a> Build<'a> {
         // Companies add their own authorities to the system's. An image without any needs those that are built into uv.
         let system_root =
             self.request.image.and_then(|image| image.room.sandbox.as_ref()).map_or("", |sandbox| &sandbox.root);
-        if CA_BUNDLES.iter().any(|bundle| fs::symlink_metadata(format!("{system_root}{bundle}")).is_ok()) {
+        if let Some(bundle) =
+            CA_BUNDLES.iter().find(|bundle| fs::symlink_metadata(format!("{system_root}{bundle}")).is_ok())
+        {
             defaults.push("UV_SYSTEM_CERTS=1".to_owned());
-        }
-        if self.user != 0 {
-            // A wheel that was compiled in one image may not run in another.
-            let cache = homes::of(&self.environments.state_dir, self.user).join(".cache/uv-builds");
-            defaults.push(format!("UV_CACHE_DIR={}/{:.16}-", cache.display(), hex::encode(image)));
-        } else if !image.is_empty() {
-            defaults.push("UV_NO_CACHE=1".to_owned());
+            if self.request.kind().has_conda_packages() {
+                defaults.push(format!("SSL_CERT_FILE={bundle}"));
+            }
         }
         if self.user != 0 || !image.is_empty() {
+            let caches = match self.user {
+                0 => root.join(CACHE),
+                user => homes::of(&self.environments.state_dir, user).join(".cache"),
+            };
+            // A wheel that was compiled in one image may not run in another.
+            for (name, tool) in [
+                ("UV_CACHE_DIR", "uv"),
+                ("PIP_CACHE_DIR", "pip"),
+                ("MAMBA_ROOT_PREFIX", "mamba"),
+                ("PIXI_CACHE_DIR", "pixi"),
+            ] {
+                defaults.push(format!("{name}={}/{tool}-builds/{:.16}-", caches.display(), hex::encode(image)));
+            }
             // A downloaded interpreter must last as long as the environment, which the home may not.
             defaults.push(format!("UV_PYTHON_INSTALL_DIR={}/python", root.display()));
         }
@@ -185,10 +272,12 @@ impl<'a> Build<'a> {
             format!("UV_PROJECT_ENVIRONMENT={}", root.join(VENV).display()),
             // Hard links to the cache would be sealed with the environment.
             "UV_LINK_MODE=copy".to_owned(),
+            "PIXI_NO_HARD_LINKS=true".to_owned(),
             "UV_NO_PROGRESS=1".to_owned(),
         ];
         let defaults = defaults.into_iter().map(Bytes::from);
-        last_of_each(defaults.chain(launch.env.iter().cloned()).chain(fixed.map(Bytes::from)).collect())
+        let path = launch.variable(CLIENT_PATH_VARIABLE).map(|directory| activation::path_with(directory, launch));
+        last_of_each(defaults.chain(launch.env.iter().cloned()).chain(fixed.map(Bytes::from)).chain(path).collect())
     }
 
     async fn step(&self, program: &Path, arguments: &[String], launch: &Launch) -> Result<Exit, AttemptError> {
@@ -199,6 +288,8 @@ impl<'a> Build<'a> {
             sandbox.writable.push(text(&self.root()));
         }
         let (folder, resources) = (self.draft.folder.clone(), launch.resources);
+        // The activation script must not follow an earlier step's output.
+        let _ = fs::remove_file(folder.join(STDOUT));
         let spawn = Spawn {
             argv: [text(program)].into_iter().chain(arguments.iter().cloned()).map(Bytes::from).collect(),
             env: self.variables(launch),
@@ -217,48 +308,37 @@ impl<'a> Build<'a> {
         exit.await.map_err(|_| system("build the Python environment", &io::Error::other("its keeper is gone")))
     }
 
-    /// Copies the worker's uv into the build's directory, for a task that has none on its own `PATH`, as in most images.
-    async fn copy_uv(&self) -> Result<PathBuf, BuildError> {
+    /// Copies the worker's tool into the build's directory, for a task that has none on its own `PATH`, as in most images.
+    async fn copy_tool(&self, tool: &str) -> Result<Option<PathBuf>, AttemptError> {
         let path = env::var_os("PATH").unwrap_or_default();
-        let beside = env::current_exe().map(|own| own.with_file_name(UV));
-        let Some(uv) = env::split_paths(&path).map(|folder| folder.join(UV)).chain(beside).find(|uv| uv.is_file())
-        else {
-            let summary = "uv is not installed on this worker; put it on the worker's PATH, or into the job's image";
-            return Err(BuildError::Job { summary: summary.to_owned(), output: Vec::new() });
-        };
-        let copy = self.draft.folder.join(UV);
+        let beside = env::current_exe().map(|own| own.with_file_name(tool));
+        let found = env::split_paths(&path).map(|folder| folder.join(tool)).chain(beside).find(|file| file.is_file());
+        let Some(found) = found else { return Ok(None) };
+        let copy = self.draft.folder.join(tool);
         let copied = blocking(move || {
             let mut file = files::create(&copy, 0o700)?;
-            io::copy(&mut fs::File::open(uv)?, &mut file)?;
-            file.set_permissions(Permissions::from_mode(0o555)).map(|()| copy)
+            io::copy(&mut fs::File::open(found)?, &mut file)?;
+            file.set_permissions(Permissions::from_mode(0o555)).map(|()| Some(copy))
         });
-        Ok(copied.await.map_err(|error| system("copy uv", &error))?)
+        copied.await.map_err(|error| system(&format!("copy {tool}"), &error))
     }
+}
 
-    fn check(&self, exit: &Exit) -> Result<(), BuildError> {
-        if exit.end == End::ExitCode && exit.exit_code == 0 {
-            return Ok(());
+/// Removes the build's cache, and its copy of the project unless packages need that. pixi's directory stays.
+fn remove_leftovers(root: &Path, packages: LocalPackages) -> io::Result<()> {
+    let cache = files::folders(root, &[CACHE])?;
+    if packages != LocalPackages::Copied {
+        // The owner's other tasks could put links here, so the entries are moved through descriptors.
+        let project = files::directory(&root.join(PROJECT))?;
+        let entries = Dir::read_from(&project)?.collect::<Result<Vec<_>, _>>()?;
+        for (number, name) in entries.iter().map(DirEntry::file_name).enumerate() {
+            if !matches!(name.to_str(), Ok("." | ".." | PIXI_FOLDER)) {
+                // An entry that stays only takes space.
+                let _ = renameat(&project, name, &cache, number.to_string());
+            }
         }
-        let output = tail(&self.draft.folder.join(STDERR)).unwrap_or_default();
-        let summary = match exit.end {
-            End::ExitCode => match complaint(&output) {
-                // A detail is short, and the path of the build's copy tells the submitter nothing.
-                Some(complaint) => complaint.replace(&format!("file://{}", self.project().display()), "."),
-                None => format!("uv exited with {}", exit.exit_code),
-            },
-            End::Signal => format!("uv was killed by signal {} {}", exit.signal, exit.detail),
-            End::TimeLimit => format!("uv took more than {} minutes", ENVIRONMENT_BUILD_MS / 60_000),
-            End::OutOfMemory => format!("uv ran out of memory; raise `--mem` above {MEMORY_MIB}M"),
-            End::CommandNotFound | End::CommandNotExecutable => {
-                format!("the worker's uv doesn't run here; install uv in the job's image: {}", exit.detail)
-            }
-            End::Stopped | End::Expired | End::NotStarted => {
-                let why = io::Error::other(format!("uv was stopped or not started {}", exit.detail));
-                return Err(system("build the Python environment", &why).into());
-            }
-        };
-        Err(BuildError::Job { summary, output })
     }
+    remove_tree(&root.join(CACHE))
 }
 
 fn tail(path: &Path) -> io::Result<Vec<u8>> {
@@ -266,12 +346,4 @@ fn tail(path: &Path) -> io::Result<Vec<u8>> {
     file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(OUTPUT_BYTES)))?;
     file.take(OUTPUT_BYTES).read_to_end(&mut tail)?;
     Ok(tail)
-}
-
-/// uv's error as one line, without the progress before it.
-fn complaint(output: &[u8]) -> Option<String> {
-    let output = String::from_utf8_lossy(output);
-    let start = ["error:", "×"].iter().filter_map(|mark| output.find(mark).map(|at| at + mark.len())).min()?;
-    let words = output[start..].split_whitespace().filter(|word| !word.starts_with(['╰', '├', '│']));
-    Some(words.collect::<Vec<_>>().join(" "))
 }

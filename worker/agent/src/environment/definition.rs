@@ -1,86 +1,104 @@
 //! The hashes that decide which tasks share an environment.
 
-use std::{
-    collections::BTreeSet,
-    io,
-    os::unix::ffi::OsStrExt,
-    path::{Path, PathBuf},
-};
+use std::{fs, io, os::unix::ffi::OsStrExt, path::Path};
 
 use blake3::{Hash, Hasher};
-use walkdir::WalkDir;
+use walkdir::{DirEntry, WalkDir};
 
-use super::Request;
-use crate::{attempt::launch::Launch, files};
+use super::{
+    Request,
+    reads::{self, Reads},
+};
+use crate::attempt::launch::Launch;
 
-/// The files that uv or a build backend reads to learn what to install, wherever they are in the project.
-const NAMES: [&str; 6] = ["pyproject.toml", "uv.lock", "uv.toml", ".python-version", "setup.py", "setup.cfg"];
-/// The options by which one requirements file includes another.
-const INCLUDES: [&str; 4] = ["--requirement", "--constraint", "-r", "-c"];
+/// The files that installers and build backends look for, wherever they are in the project.
+const NAMES: [&str; 11] = [
+    "pyproject.toml",
+    "uv.lock",
+    "uv.toml",
+    ".python-version",
+    ".python-versions",
+    "setup.py",
+    "setup.cfg",
+    "hatch.toml",
+    "pixi.toml",
+    "pixi.lock",
+    ".pixi/config.toml",
+];
+/// The beginnings of the variables that installers read.
+const VARIABLES: [&str; 7] = ["UV_", "PIP_", "CONDA", "MAMBA", "PIXI_", "RATTLER_", "SETUPTOOLS_"];
+/// The variables that decide how a package is compiled.
+const COMPILER_VARIABLES: [&str; 7] = ["PATH", "CC", "CXX", "CFLAGS", "CXXFLAGS", "LDFLAGS", "CMAKE_ARGS"];
 
-/// The hash of all that a build depends on beside files: owner, user, image, options, and the variables that uv reads.
+/// The hash of all that a build depends on beside the project: owner, user, image, options, the installers' variables, and
+/// the file that was sent by itself.
 pub(super) fn of_settings(request: &Request<'_>, launch: &Launch) -> Hash {
     let mut hasher = Hasher::new();
     let user = request.user().to_le_bytes();
-    for part in [request.task.job.owner.as_bytes(), &user, request.image_digest(), &request.wanted.encode_to_vec()] {
+    for part in [request.task.job.owner.as_bytes(), &user, request.image_digest()] {
         add(&mut hasher, part);
     }
-    // Secrets are left out: a new password for an index gives the same packages.
-    for name in request.spec.env.keys().filter(|name| name.starts_with("UV_") || *name == "PATH") {
+    // An `Env` is the same wherever its file is.
+    request.spec.python_environment.iter().for_each(|wanted| add(&mut hasher, &wanted.encode_to_vec()));
+    let matters =
+        |name: &str| VARIABLES.iter().any(|start| name.starts_with(start)) || COMPILER_VARIABLES.contains(&name);
+    for name in request.spec.env.keys().filter(|name| matters(name)) {
         add(&mut hasher, name.as_bytes());
         add(&mut hasher, launch.variable(name).unwrap_or_default());
     }
+    // Of a secret only the source counts: a new password for an index gives the same packages.
+    for (name, source) in request.spec.secrets.iter().filter(|(name, _)| matters(name)) {
+        add(&mut hasher, name.as_bytes());
+        add(&mut hasher, source.as_bytes());
+    }
+    request.file().iter().flat_map(|file| &file.blob).for_each(|blob| add(&mut hasher, &blob.encode_to_vec()));
     hasher.finalize()
 }
 
-/// The hash of the settings and of every file that the build gets.
+/// The hash of the settings and of the whole project.
 pub(super) fn of_request(request: &Request<'_>, settings: Hash) -> Hash {
     let mut hasher = Hasher::new_keyed(settings.as_bytes());
     add(&mut hasher, b"request");
-    add(&mut hasher, request.spec.project().map_or(&[][..], |project| &project.hash[..]));
-    for file in request.spec.files.iter().filter(|file| file.path == request.wanted.requirements) {
-        add(&mut hasher, &file.encode_to_vec());
-    }
+    add(&mut hasher, request.project().map_or(&[][..], |project| &project.hash[..]));
     hasher.finalize()
 }
 
-/// The hash of the settings and of the project's files that define its environment. Its code is not among them.
-pub(super) fn of_project(settings: Hash, project: &Path, requirements: &str) -> io::Result<Hash> {
-    let mut paths = BTreeSet::new();
-    for entry in WalkDir::new(project) {
-        let path = entry?.into_path();
-        if NAMES.iter().any(|name| path.ends_with(name)) || path.extension().is_some_and(|suffix| suffix == "whl") {
-            paths.extend(resolved(project, &path));
-        }
-    }
-    if !requirements.is_empty() {
-        paths.extend(with_includes(project, &project.join(requirements))?);
-    }
+/// The hash of the settings and of what decides which files a build opens: manifests, links, and the names of files that it
+/// may search for. The project's code is not among them.
+pub(super) fn of_project(settings: Hash, project: &Path) -> io::Result<Hash> {
+    let entries = WalkDir::new(project).sort_by_file_name().into_iter().collect::<Result<Vec<DirEntry>, _>>()?;
+    let has_script =
+        entries.iter().any(|entry| entry.file_name() == "setup.py" || entry.file_name() == "hatch_build.py");
     let mut hasher = Hasher::new_keyed(settings.as_bytes());
-    for path in paths {
-        add(&mut hasher, path.strip_prefix(project).unwrap_or(&path).as_os_str().as_bytes());
-        add(&mut hasher, Hasher::new().update_reader(files::open(&path)?)?.finalize().as_bytes());
+    for entry in entries.iter().filter(|entry| !entry.file_type().is_dir()) {
+        let path = entry.path();
+        let ends_with =
+            |endings: [&str; 2]| endings.iter().any(|end| path.as_os_str().as_bytes().ends_with(end.as_bytes()));
+        // The import hook of an editable package lists the top-level packages.
+        let is_package = entry.depth() == 2 && path.ends_with("__init__.py");
+        let content = if entry.path_is_symlink() {
+            blake3::hash(fs::read_link(path)?.as_os_str().as_bytes())
+        } else if NAMES.iter().any(|name| path.ends_with(name)) {
+            reads::hash(path)?
+        } else if is_package || ends_with([".whl", ".tar.gz"]) || (has_script && ends_with([".txt", ".in"])) {
+            blake3::hash(b"")
+        } else {
+            continue;
+        };
+        add(&mut hasher, path.strip_prefix(project).unwrap_or(path).as_os_str().as_bytes());
+        add(&mut hasher, content.as_bytes());
     }
     Ok(hasher.finalize())
 }
 
-/// A requirements file, and those of the project that it includes, directly or not.
-fn with_includes(project: &Path, first: &Path) -> io::Result<BTreeSet<PathBuf>> {
-    let (mut found, mut pending) = (BTreeSet::new(), vec![first.to_owned()]);
-    while let Some(named) = pending.pop() {
-        let Some(path) = resolved(project, &named).filter(|path| found.insert(path.clone())) else { continue };
-        for line in String::from_utf8_lossy(&files::read(&path)?).lines() {
-            let line = line.split(" #").next().unwrap_or_default().trim();
-            let included = INCLUDES.iter().find_map(|option| line.strip_prefix(option));
-            pending.extend(included.map(|name| named.with_file_name(name.trim_start_matches([' ', '\t', '=']))));
-        }
+/// The hash of a project's definition and of the files that its build has opened.
+pub(super) fn with_reads(definition: Hash, reads: &Reads) -> Hash {
+    let mut hasher = Hasher::new_keyed(definition.as_bytes());
+    for (path, content) in reads {
+        add(&mut hasher, path.as_bytes());
+        add(&mut hasher, content.as_bytes());
     }
-    Ok(found)
-}
-
-/// The regular file of the project that a path leads to, through any links.
-fn resolved(project: &Path, path: &Path) -> Option<PathBuf> {
-    path.canonicalize().ok().filter(|path| path.starts_with(project) && path.is_file())
+    hasher.finalize()
 }
 
 fn add(hasher: &mut Hasher, part: &[u8]) {
@@ -90,8 +108,6 @@ fn add(hasher: &mut Hasher, part: &[u8]) {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use std::fs;
-
     use super::*;
 
     #[test]
@@ -99,22 +115,28 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let project = root.path().canonicalize().unwrap();
         fs::create_dir(project.join("lib")).unwrap();
-        fs::write(project.join("lib/all.txt"), "-r ../base.txt # shared\n--constraint=pins.txt\n-r all.txt\n").unwrap();
-        let definition = || of_project(blake3::hash(b""), &project, "lib/all.txt").unwrap();
+        for name in ["train.py", "lib/deps.json"] {
+            fs::write(project.join(name), "").unwrap();
+        }
+        let watch = reads::Watch::start(&project).unwrap();
+        fs::read(project.join("lib/deps.json")).unwrap();
+        let opened = Vec::from_iter(watch.finish().unwrap().into_keys());
+        let definition = || {
+            let reads = reads::in_project(&project, opened.clone()).unwrap();
+            with_reads(of_project(blake3::hash(b""), &project).unwrap(), &reads)
+        };
         for (name, matters) in [
             ("train.py", false),
             ("lib/notes.txt", false),
+            ("lib/deps.json", true),
             ("uv.lock", true),
-            ("lib/pyproject.toml", true),
-            ("base.txt", true),
-            ("lib/pins.txt", true),
             ("lib/tool-1-py3-none-any.whl", true),
+            ("lib/setup.py", true),
+            ("lib/optional.txt", true),
         ] {
-            for content in ["one", "two"] {
-                let before = definition();
-                fs::write(project.join(name), content).unwrap();
-                assert_eq!(definition() != before, matters, "{name}");
-            }
+            let before = definition();
+            fs::write(project.join(name), "new").unwrap();
+            assert_eq!(definition() != before, matters, "{name}");
         }
     }
 }

@@ -12,7 +12,7 @@ use std::{
 use serde_json::Value;
 use walkdir::WalkDir;
 
-use super::PROJECT_VARIABLE;
+use super::{PROJECT_VARIABLE, recipe::PIXI_FOLDER};
 use crate::files;
 
 /// The way in which an environment depends on the code of its project.
@@ -36,8 +36,10 @@ pub(super) fn redirect(venv: &Path, project: &Path, started: SystemTime) -> io::
             Some("dist-info") if is_copy(&path, &marker) => return Ok(LocalPackages::Copied),
             Some(suffix @ ("pth" | "py")) => {
                 let Some(text) = text(&path).filter(|text| text.contains(&*marker)) else { continue };
+                // pixi's environment is inside the project, but not inside a task's copy.
+                let names_environment = text.contains(&*venv.to_string_lossy());
                 let text = rewritten(&text, &project.to_string_lossy(), suffix == "pth");
-                if text.contains(&*marker) {
+                if names_environment || text.contains(&*marker) {
                     return Ok(LocalPackages::Copied);
                 }
                 hooks.push((path.clone(), text));
@@ -55,10 +57,10 @@ pub(super) fn redirect(venv: &Path, project: &Path, started: SystemTime) -> io::
     Ok(LocalPackages::Editable)
 }
 
-/// The entries of `lib/*/site-packages`.
+/// The entries of `lib/*/site-packages`, which a conda environment may lack.
 fn site_packages(venv: &Path) -> io::Result<Vec<PathBuf>> {
     let mut entries = Vec::new();
-    for version in fs::read_dir(venv.join("lib"))? {
+    for version in fs::read_dir(venv.join("lib")).into_iter().flatten() {
         entries.extend(fs::read_dir(version?.path().join("site-packages")).into_iter().flatten().flatten());
     }
     Ok(entries.into_iter().map(|entry| entry.path()).collect())
@@ -76,7 +78,7 @@ fn is_copy(dist_info: &Path, marker: &str) -> bool {
 
 /// Whether the build has written modules into the project, such as a `_version.py`, which tasks' copies would lack.
 fn has_new_modules(project: &Path, started: SystemTime) -> bool {
-    WalkDir::new(project).into_iter().flatten().any(|entry| {
+    WalkDir::new(project).into_iter().filter_entry(|entry| entry.file_name() != PIXI_FOLDER).flatten().any(|entry| {
         let is_module = entry.path().extension().is_some_and(|suffix| suffix == "py" || suffix == "so");
         let modified = entry.metadata().ok().filter(fs::Metadata::is_file).and_then(|file| file.modified().ok());
         is_module && modified.is_some_and(|modified| modified > started)

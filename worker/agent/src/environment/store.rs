@@ -5,13 +5,13 @@
 //!   record.json          written last: without it the directory is a leftover
 //!   stdout, stderr       the build's output
 //!   build                the user's during the build, and read-only afterwards
-//!     venv, project
+//!     venv, project      pixi installs below `project/.pixi` instead of in `venv`
 //! ```
 //!
 //! Nothing here is synced to the disk, so an environment counts only until the machine is rebooted.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     fs::{self, DirBuilder, Permissions},
     io,
     os::unix::fs::{DirBuilderExt, PermissionsExt},
@@ -29,6 +29,7 @@ use crate::{attempt::removal::remove_tree, files};
 
 pub(super) const BUILD: &str = "build";
 pub(super) const VENV: &str = "venv";
+pub(super) const PROJECT: &str = "project";
 const RECORD: &str = "record.json";
 
 /// An environment that no task has used for this long is deleted.
@@ -57,7 +58,24 @@ pub struct Environment {
 struct Record {
     name: String,
     boot: String,
-    has_editables: bool,
+    #[serde(flatten)]
+    contents: Contents,
+}
+
+/// The facts that a build records about its environment.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Contents {
+    /// The environment's directory; none in the records of release 0.2.
+    pub prefix: Option<PathBuf>,
+    /// Whether some packages are imported from each task's copy of the project.
+    pub has_editables: bool,
+    /// Shell commands that each task runs before its own.
+    pub activation: String,
+    /// The definition of the projects that may share the environment; empty if it serves only one version of one.
+    pub definition: String,
+    /// The project's files that the build has opened.
+    pub reads: Vec<String>,
 }
 
 /// The directory of a build; removed when it is dropped unfinished.
@@ -94,6 +112,13 @@ impl Store {
         Some(Arc::clone(environment))
     }
 
+    /// The lists of files that builds of this definition have opened.
+    pub fn reads(&self, definition: &str) -> BTreeSet<Vec<String>> {
+        let environments = lock(&self.environments);
+        let all = environments.values().map(|(environment, _)| environment.contents());
+        all.filter(|contents| contents.definition == definition).map(|contents| contents.reads.clone()).collect()
+    }
+
     /// Makes the directory of a build, closed to other users.
     pub fn begin(&self) -> io::Result<Draft> {
         let folder = self.folder.join(format!("{:016x}", getrandom::u64().map_err(io::Error::other)?));
@@ -102,8 +127,8 @@ impl Store {
     }
 
     /// Adds a finished build.
-    pub fn keep(&self, mut draft: Draft, name: String, has_editables: bool) -> io::Result<Arc<Environment>> {
-        let record = Record { name: name.clone(), boot: self.boot.clone(), has_editables };
+    pub fn keep(&self, mut draft: Draft, name: String, contents: Contents) -> io::Result<Arc<Environment>> {
+        let record = Record { name: name.clone(), boot: self.boot.clone(), contents };
         files::replace(&draft.folder.join(RECORD), &serde_json::to_vec(&record)?)?;
         draft.is_kept = true;
         let environment = Arc::new(Environment { folder: draft.folder.clone(), record });
@@ -138,14 +163,18 @@ impl Environment {
         &self.record.name
     }
 
-    /// The virtual environment.
-    pub(super) fn venv(&self) -> PathBuf {
-        self.folder.join(BUILD).join(VENV)
+    /// The directory that has `bin`.
+    pub(super) fn prefix(&self) -> PathBuf {
+        self.contents().prefix.clone().unwrap_or_else(|| self.folder.join(BUILD).join(VENV))
     }
 
-    /// Whether some packages are imported from each task's copy of the project.
-    pub(super) fn has_editables(&self) -> bool {
-        self.record.has_editables
+    /// The path of the build's copy of the project.
+    pub(super) fn project(&self) -> PathBuf {
+        self.folder.join(BUILD).join(PROJECT)
+    }
+
+    pub(super) fn contents(&self) -> &Contents {
+        &self.record.contents
     }
 }
 
@@ -192,7 +221,7 @@ mod tests {
         let open = || Store::open(root.path().to_owned()).unwrap();
         let first = open();
         for name in ["held", "idle"] {
-            first.keep(first.begin().unwrap(), name.to_owned(), false).unwrap();
+            first.keep(first.begin().unwrap(), name.to_owned(), Contents::default()).unwrap();
         }
         let (store, start) = (open(), Instant::now());
         let _held = store.find("held").unwrap();

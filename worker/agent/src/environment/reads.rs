@@ -1,0 +1,76 @@
+//! Observes which files of the project a build opens.
+//!
+//! A `setup.py` or a build backend can take dependencies from any file, so no parser could list them.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    ffi::OsStr,
+    io,
+    mem::MaybeUninit,
+    os::{fd::OwnedFd, unix::ffi::OsStrExt},
+    path::{Path, PathBuf},
+};
+
+use blake3::{Hash, Hasher};
+use rustix::{
+    fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags},
+    io::Errno,
+};
+use walkdir::WalkDir;
+
+use crate::files;
+
+/// Files by their path in the project, each with the hash of its content as it was shipped.
+pub(super) type Reads = BTreeMap<String, Hash>;
+
+pub(super) struct Watch {
+    inotify: OwnedFd,
+    directories: HashMap<i32, PathBuf>,
+    /// The hashes are taken first, because a build may rewrite a file.
+    shipped: HashMap<PathBuf, Hash>,
+}
+
+impl Watch {
+    /// Begins to watch a project that nothing else uses yet.
+    pub fn start(project: &Path) -> io::Result<Self> {
+        let inotify = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)?;
+        let (mut directories, mut shipped) = (HashMap::new(), HashMap::new());
+        // A directory is watched only after its files are hashed.
+        for entry in WalkDir::new(project).contents_first(true) {
+            let entry = entry?;
+            let path = entry.path().strip_prefix(project).map_err(io::Error::other)?.to_owned();
+            if entry.file_type().is_dir() {
+                directories.insert(inotify::add_watch(&inotify, entry.path(), WatchFlags::OPEN)?, path);
+            } else if entry.file_type().is_file() {
+                shipped.insert(path, hash(entry.path())?);
+            }
+        }
+        Ok(Self { inotify, directories, shipped })
+    }
+
+    /// The shipped files that were opened; `None` if the kernel has dropped events, or a name isn't UTF-8.
+    pub fn finish(self) -> Option<Reads> {
+        let (mut buffer, mut reads) = ([MaybeUninit::uninit(); 4096], Reads::new());
+        let mut events = inotify::Reader::new(&self.inotify, &mut buffer);
+        loop {
+            let event = match events.next() {
+                Err(Errno::AGAIN) => return Some(reads),
+                event => event.ok().filter(|event| !event.events().contains(ReadFlags::QUEUE_OVERFLOW))?,
+            };
+            let Some(name) = event.file_name() else { continue };
+            let path = self.directories.get(&event.wd())?.join(OsStr::from_bytes(name.to_bytes()));
+            if let Some(hash) = self.shipped.get(&path) {
+                reads.insert(path.to_str()?.to_owned(), *hash);
+            }
+        }
+    }
+}
+
+/// The same files in another version of the project; `None` if it lacks one.
+pub(super) fn in_project(project: &Path, paths: Vec<String>) -> Option<Reads> {
+    paths.into_iter().map(|path| hash(&project.join(&path)).ok().map(|hash| (path, hash))).collect()
+}
+
+pub(super) fn hash(file: &Path) -> io::Result<Hash> {
+    Ok(Hasher::new().update_reader(files::open(file)?)?.finalize())
+}
