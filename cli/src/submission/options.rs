@@ -166,15 +166,15 @@ job_options! {
         #[command(flatten)]
         #[serde(skip)]
         tasks: ArrayOptions,
-        /// Stage an input: s3://bucket/key, job:41/PATH, https://HOST/PATH#sha256=HEX or a local file or directory; may be repeated
+        /// Stage an input: s3://bucket/key, job:41/PATH, job:41/ for all its outputs, https://HOST/PATH#sha256=HEX or a local file or directory; may be repeated
         #[arg(long = "in", env = "MILLGRID_SUBMIT_IN", hide_env = true, value_parser = staging::input, value_name = "SRC[:DST]", help_heading = "Inputs and outputs")]
         #[serde(rename = "inputs", with = "Table::<FileSource>")]
         #[schemars(description = "Maps a path in the task's directory to its source: `s3://bucket/key`, `job:41/PATH`, `https://HOST/PATH#sha256=HEX` or a local file or directory")]
         input: Vec<StagedInput>,
-        /// Upload matching files when the task succeeds, GLOB=s3://bucket/prefix/; may be repeated
-        #[arg(long, env = "MILLGRID_SUBMIT_OUT", hide_env = true, value_parser = staging::output, value_name = "GLOB=PREFIX", help_heading = "Inputs and outputs")]
+        /// Keep matching files when the task succeeds: in the grid's place for results, or with =s3://bucket/prefix/ in your own; may be repeated
+        #[arg(long, env = "MILLGRID_SUBMIT_OUT", hide_env = true, value_parser = staging::output, value_name = "GLOB[=PREFIX]", help_heading = "Inputs and outputs")]
         #[serde(rename = "outputs", with = "Table::<OneOrMore<Destination>>")]
-        #[schemars(description = "Maps a glob to the S3 prefix that receives the matching files")]
+        #[schemars(description = "Maps a glob to `true` for the grid's place for results, or to the S3 prefix that receives the matching files")]
         out: Vec<Output> => outputs,
         /// Add an output that may match no files; without a value, make all outputs optional
         #[arg(long, env = "MILLGRID_SUBMIT_OUT_OPTIONAL", hide_env = true, value_name = "GLOB=PREFIX", num_args = 0..=1, default_missing_value = "", help_heading = "Inputs and outputs")]
@@ -245,10 +245,33 @@ job_options! {
         /// Run in the Python environment of the shipped uv.lock or pyproject.toml, built once per worker
         #[arg(long, env = "MILLGRID_SUBMIT_UV", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue, help_heading = "Environment")]
         uv: bool,
+        /// Also install these extras of the uv project
+        #[arg(long, env = "MILLGRID_SUBMIT_EXTRA", hide_env = true, value_name = "NAME,...", value_delimiter = ',', help_heading = "Environment")]
+        #[serde(rename = "extras", with = "List::<Text>")]
+        extra: Vec<String>,
+        /// Also install these dependency groups of the uv project
+        #[arg(long, env = "MILLGRID_SUBMIT_GROUP", hide_env = true, value_name = "NAME,...", value_delimiter = ',', help_heading = "Environment")]
+        #[serde(rename = "groups", with = "List::<Text>")]
+        group: Vec<String>,
+        /// Install this member of the uv workspace [default: its root]
+        #[arg(long, env = "MILLGRID_SUBMIT_PACKAGE", hide_env = true, value_name = "NAME", help_heading = "Environment")]
+        #[serde(with = "One::<Text>")]
+        package: Option<String>,
         /// Run in a Python environment with the packages of this requirements file, built once per worker
         #[arg(long, env = "MILLGRID_SUBMIT_REQUIREMENTS", hide_env = true, value_parser = PathBufValueParser::new().map(Upload::Local), value_name = "FILE", help_heading = "Environment")]
         #[serde(with = "One::<FileSource>")]
         requirements: Option<Upload>,
+        /// Run in the conda environment of this environment.yml, built once per worker
+        #[arg(long, env = "MILLGRID_SUBMIT_CONDA", hide_env = true, value_parser = PathBufValueParser::new().map(Upload::Local), value_name = "FILE", help_heading = "Environment")]
+        #[serde(with = "One::<FileSource>")]
+        conda: Option<Upload>,
+        /// Run in the environment of the shipped pixi.lock or pixi.toml, built once per worker
+        #[arg(long, env = "MILLGRID_SUBMIT_PIXI", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue, help_heading = "Environment")]
+        pixi: bool,
+        /// Use this environment of the pixi project instead of its default one
+        #[arg(long, env = "MILLGRID_SUBMIT_PIXI_ENV", hide_env = true, value_name = "NAME", help_heading = "Environment")]
+        #[serde(with = "One::<Text>")]
+        pixi_env: Option<String>,
         /// OCI image to run in: [REGISTRY/]NAME, or an image layout at s3://BUCKET/PREFIX or oci:DIR; with :TAG or @sha256:HEX
         #[arg(long, env = "MILLGRID_SUBMIT_IMAGE", hide_env = true, value_parser = |text: &str| image::reference(text, Path::new(".")), value_name = "IMAGE", help_heading = "Container image")]
         #[serde(with = "One::<Text>")]

@@ -47,6 +47,9 @@ pub struct Spec {
     requeue_exit: Option<u32>,
     /// Globs of the outputs that are uploaded while a task runs.
     streamed: Vec<String>,
+    /// The globs of the outputs that go to the grid's place for results.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    results: Vec<String>,
     after: Vec<Dependency>,
 }
 
@@ -68,9 +71,31 @@ struct Archive {
 
 #[derive(Debug, Serialize)]
 struct PythonEnvironment {
-    /// The requirements file; null: the project's `uv.lock` or `pyproject.toml`.
+    /// The requirements file. Without it, `conda` and `pixi`, the project's `uv.lock` or `pyproject.toml` counts.
     requirements: Option<String>,
     python: Option<String>,
+    extras: Vec<String>,
+    groups: Vec<String>,
+    /// The member of a uv workspace.
+    package: Option<String>,
+    /// The conda environment file.
+    conda: Option<String>,
+    /// The name of the pixi environment.
+    pixi: Option<String>,
+}
+
+impl PythonEnvironment {
+    fn words(&self) -> Vec<String> {
+        let source = self.requirements.as_deref().or(self.conda.as_deref()).unwrap_or("the project");
+        let parts = [
+            ("pixi environment", self.pixi.as_slice()),
+            ("package", self.package.as_slice()),
+            ("extra", &self.extras),
+            ("group", &self.groups),
+        ];
+        let parts = parts.into_iter().flat_map(|(kind, names)| names.iter().map(move |name| format!("{kind} {name}")));
+        [format!("from {source}")].into_iter().chain(parts).collect()
+    }
 }
 
 #[derive(Debug, Serialize)]
@@ -157,10 +182,15 @@ impl From<&v1::JobSpec> for Spec {
                 entrypoint,
             }),
             archives: spec.archives.iter().map(archive).collect(),
-            python_environment: spec
-                .python_environment
-                .clone()
-                .map(|one| PythonEnvironment { requirements: some(one.requirements), python: some(one.python) }),
+            python_environment: spec.python_environment.clone().map(|one| PythonEnvironment {
+                requirements: some(one.requirements),
+                python: some(one.python),
+                extras: one.extras,
+                groups: one.groups,
+                package: some(one.package),
+                conda: some(one.conda),
+                pixi: some(one.pixi),
+            }),
             resources: spec.resources.unwrap_or_default().into(),
             nodes: some(spec.nodes),
             procs: some(spec.nodes).map(|_| some(spec.procs).unwrap_or(spec.resources.unwrap_or_default().gpus.max(1))),
@@ -187,6 +217,7 @@ impl From<&v1::JobSpec> for Spec {
                 .as_ref()
                 .map(|one| Checkpoint { path: one.path.clone(), interval: span(&one.interval) }),
             requeue_exit: some(spec.requeue_exit),
+            results: spec.outputs.iter().filter(|one| one.to_grid).map(|one| one.glob.clone()).collect(),
             streamed: spec.outputs.iter().filter(|one| one.stream).map(|one| one.glob.clone()).collect(),
             after: spec.after.iter().map(after).collect(),
         }
@@ -210,8 +241,7 @@ impl Spec {
         };
         line("image", self.image.iter().map(|image| image.reference.clone()).collect());
         line("ships", self.archives.iter().map(|one| format!("`{}` ({})", one.path, HumanBytes(one.size))).collect());
-        let source = |one: &PythonEnvironment| format!("from {}", one.requirements.as_deref().unwrap_or("the project"));
-        line("python", self.python_environment.iter().map(source).collect());
+        line("python", self.python_environment.iter().flat_map(PythonEnvironment::words).collect());
         line("licenses", self.licenses.iter().map(|(name, count)| format!("{count} x {name}")).collect());
         let (preferred, required): (Vec<_>, Vec<_>) = self.constraints.iter().partition(|one| one.preferred);
         line("where", required.into_iter().map(|one| one.words.clone()).collect());
@@ -225,6 +255,7 @@ impl Spec {
         }
         let from = self.checkpoint.iter().map(|checkpoint| format!("from the checkpoint `{}`", checkpoint.path));
         line("resumes", from.chain(self.requeue_exit.map(|code| format!("after exit code {code}"))).collect());
+        line("results", self.results.clone());
         line("streams", self.streamed.clone());
         line("after", self.after.iter().map(Dependency::words).collect());
         lines

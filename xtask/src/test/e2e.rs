@@ -10,6 +10,9 @@ const DIRECTORY: &str = "tests/e2e";
 /// The version of uv that builds the tests' Python environments: that of `packer/requirements.txt`.
 const UV: &str = "uv==0.13.15";
 
+/// The version of pixi in `packer/install-python.sh`.
+const PIXI: &str = "--no-deps pixi=0.69.0";
+
 /// Tests wait more than they work, but a grid is nine processes: more at once would time out on two cores.
 const MAX_CONCURRENT_TESTS: usize = 7;
 
@@ -42,7 +45,9 @@ pub fn soak(surroundings: &StepContext) -> anyhow::Result<Tally> {
 fn command(surroundings: &StepContext, program: &str, threads: usize) -> anyhow::Result<Command> {
     let mut command = surroundings.build()?.test(DIRECTORY, program)?.command(surroundings.filter);
     let (path, uv) = (env::var_os("PATH").unwrap_or_default(), python_tool(surroundings, "uv", UV)?);
-    command.arg(format!("--test-threads={threads}")).env("PATH", env::join_paths(env::split_paths(&path).chain([uv]))?);
+    let pixi = surroundings.optional(tools::conda(surroundings.workspace, "pixi", PIXI, surroundings.interrupt));
+    let path = env::split_paths(&path).chain([uv]).chain(pixi.map(|prefix| prefix.join("bin")));
+    command.arg(format!("--test-threads={threads}")).env("PATH", env::join_paths(path)?);
     Ok(command)
 }
 

@@ -49,6 +49,9 @@ impl<'d> Job<'d> {
             (Some(words), _) if words.first().is_none_or(|word| word.0.is_empty()) => {
                 return Err(wrong("command", "it is empty; name a program"));
             }
+            (Some(_), None) if arguments.as_ref().is_some_and(|words| !words.is_empty()) => {
+                return Err(wrong("arguments", "only a script takes them; add these words to `command`"));
+            }
             (None, None) if field.value.get_ref().get("image").is_none() => {
                 return Err(field.wrong("the job has nothing to run; set `command` or `script`"));
             }
@@ -72,8 +75,9 @@ impl<'d> Job<'d> {
         if position("array") > position("max_running") {
             options.max_running = options.tasks.limit.or(options.max_running);
         }
-        options.uv &= position("uv") > position("requirements");
-        options.requirements.take_if(|_| options.uv);
+        if let Some(last) = options.environment_choices().into_iter().max_by_key(|&key| position(key)) {
+            options.keep_environment(last);
+        }
         resolve_paths(&mut options, folder).map_err(|failure| locate(&field, failure))?;
         let command = command.or(arguments).into_iter().flatten().map(|word| word.0).collect();
         Ok(Self { id, options, script, command, after, field })
@@ -102,7 +106,7 @@ fn resolve_paths(options: &mut Options, folder: &Path) -> Result<(), Failure> {
     for file in rows.into_iter().flatten().filter(|file| file.as_os_str() != "-") {
         *file = folder.join(&file);
     }
-    for upload in [&mut options.ship, &mut options.requirements] {
+    for upload in [&mut options.ship, &mut options.requirements, &mut options.conda] {
         if let Some(Upload::Local(file)) = upload {
             *file = folder.join(&file);
         }

@@ -43,8 +43,8 @@ impl Options {
         } else {
             self.tasks.zip = false;
         }
-        if self.uv || self.requirements.is_some() {
-            (below.uv, below.requirements) = (false, None);
+        if let Some(option) = self.environment_choices().first() {
+            below.keep_environment(option);
         }
         below.env.retain(|theirs| !self.env.iter().any(|mine| mine.name() == theirs.name()));
         self.env.splice(..0, take(&mut below.env));

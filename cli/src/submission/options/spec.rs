@@ -19,7 +19,10 @@ use crate::{
         retrying::{Backoff, RetryOn},
         staging::StagedInput,
     },
-    submission::{image, needs, project::Upload},
+    submission::{
+        image, needs,
+        project::{PIXI_DEFAULT, Upload},
+    },
     view::times::moment,
 };
 
@@ -45,7 +48,12 @@ impl Options {
         let archives = spec.archives.iter().map(|archive| &archive.path).filter(|path| *path != PROJECT_PATH);
         let uploads = spec.files.iter().map(|file| &file.path).chain(archives);
         let uploads = uploads.map(|path| StagedInput::Former { job, path: path.clone() });
-        let uv = spec.python_environment == Some(PythonEnvironment::default());
+        let wanted = spec.python_environment.clone().unwrap_or_default();
+        let PythonEnvironment { requirements, python, extras, groups, package, conda, pixi } = wanted;
+        // No option sets the version of Python, so such an environment is named by its job too.
+        let is_former = !requirements.is_empty() || !python.is_empty();
+        let uv = spec.python_environment.is_some() && !is_former && conda.is_empty() && pixi.is_empty();
+        let (extra, group, package) = if uv { (extras, groups, package) } else { Default::default() };
         Self {
             resources: ResourceOptions::from_spec(&spec.resources.unwrap_or_default()),
             retry: RetryOptions {
@@ -60,7 +68,13 @@ impl Options {
             input: spec.inputs.iter().cloned().map(StagedInput::Fetched).chain(uploads).collect(),
             ship: spec.project().map(|_| Upload::Former(job)),
             uv,
-            requirements: (spec.python_environment.is_some() && !uv).then_some(Upload::Former(job)),
+            extra,
+            group,
+            package: SpecValue::from_spec(&package),
+            requirements: is_former.then_some(Upload::Former(job)),
+            conda: (!conda.is_empty()).then_some(Upload::Former(job)),
+            pixi: !pixi.is_empty(),
+            pixi_env: Some(pixi).filter(|name| !name.is_empty() && name != PIXI_DEFAULT),
             image: SpecValue::from_spec(&image.reference),
             image_secret: SpecValue::from_spec(&image.secret),
             image_user: SpecValue::from_spec(&image.user),
