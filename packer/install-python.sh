@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# Installs uv, and the given versions of Python: from Amazon Linux where it has them, else through uv, which verifies
-# their checksums. Usage: install-python.sh [VERSION...], such as 3.12.
+# Installs the tools that build environments, and the given versions of Python: from Amazon Linux where it has them, else
+# through uv, which verifies their checksums. Usage: install-python.sh [VERSION...], such as 3.12.
 set -euo pipefail
 umask 022
 PATH=/usr/local/bin:$PATH
 unpacked=$(mktemp --directory)
 trap 'rm --recursive --force "$unpacked"' EXIT
 
-dnf --quiet --assumeyes --setopt=strict=0 install python3-pip "${@/#/python}"
+dnf --quiet --assumeyes --setopt=strict=0 install bzip2 git-core python3-pip "${@/#/python}"
 python3 -m pip install --quiet --no-cache-dir --only-binary :all: --require-hashes --target "$unpacked" \
   --requirement "$(dirname "$0")/requirements.txt"
 install --mode 755 "$unpacked"/bin/uv* /usr/local/bin
@@ -20,3 +20,25 @@ if [ ${#missing[@]} -gt 0 ]; then
   UV_PYTHON_INSTALL_DIR=/usr/local/lib/millgrid/python UV_PYTHON_BIN_DIR=/usr/local/bin \
     uv python install --no-cache "${missing[@]}"
 fi
+
+install_micromamba() {
+  local platform=linux-64 sha256=8761c382127e6363bd9e0a2451aa3ef90d071a79133f736e2f759a3bf13040dd
+  if [ "$(uname --machine)" = aarch64 ]; then
+    platform=linux-aarch64 sha256=e705ffeed90ce0659eb546e4b1e1028c9eaf0bc9cc854867b19ac5ce0ba5852f
+  fi
+  curl --fail --silent --show-error --location --connect-timeout 5 --output "$unpacked/micromamba.tar.bz2" \
+    "https://conda.anaconda.org/conda-forge/$platform/micromamba-2.9.0-0.tar.bz2" &&
+    sha256sum --check --quiet <<< "$sha256  $unpacked/micromamba.tar.bz2" &&
+    tar --extract --file "$unpacked/micromamba.tar.bz2" --directory "$unpacked" bin/micromamba &&
+    install --mode 755 "$unpacked/bin/micromamba" /usr/local/bin
+}
+
+install_pixi() {
+  HOME=$unpacked micromamba create --quiet --yes --prefix "$unpacked/pixi" --channel conda-forge --no-deps pixi=0.69.0 &&
+    install --mode 755 "$unpacked/pixi/bin/pixi" /usr/local/bin
+}
+
+# A stock worker that can't reach conda-forge starts without them. For an image, check.py insists on them.
+for tool in micromamba pixi; do
+  command -v "$tool" > /dev/null || "install_$tool" || echo "millgrid: $tool is missing on this machine" >&2
+done

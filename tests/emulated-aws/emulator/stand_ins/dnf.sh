@@ -7,9 +7,11 @@ unpack() { for file in "$@"; do dpkg-deb --fsys-tarfile "$file" | tar --extract 
 [ -e /usr/lib/unpacked-libraries ] || { unpack "$archives"/lib*.deb && touch /usr/lib/unpacked-libraries; }
 for word in "$@"; do
   case "$word" in
-    --* | install | e2fsprogs | python3.*) ;;
+    --* | install | bzip2 | e2fsprogs | python3.*) ;;
     amazon-cloudwatch-agent) install -D /bin/true /opt/aws/amazon-cloudwatch-agent/bin/amazon-cloudwatch-agent-ctl ;;
     amazon-efs-utils) install "$stand_ins/mount-efs.sh" /usr/sbin/mount.efs && install /bin/true /usr/sbin/mount.nfs4 ;;
+    # The two that follow git in the installation would come from conda-forge.
+    git-core) for tool in bin/git local/bin/{micromamba,pixi}; do install /bin/true "/usr/$tool"; done ;;
     python3-pip) install -D "$stand_ins/pip.py" /usr/lib/python3/dist-packages/pip.py ;;
     *) unpack "$archives/$word"_*.deb ;;
   esac
