@@ -122,7 +122,7 @@ impl Store {
         self.check(bucket, key, before.as_ref(), condition)?;
         self.write_record(bucket, key, record)?;
         match place(&folder, folders, name, &mut spooled) {
-            Ok(()) => {}
+            Ok(()) => self.confirm_record(bucket, key.as_str(), &rustix::fs::fstat(&spooled.file)?),
             Err(error) => {
                 self.remove_record(bucket, key, record.inode);
                 return Err(match error {

@@ -1,13 +1,16 @@
 use std::{
     collections::BTreeMap,
+    fs::{self, File},
+    io::Read,
+    path::PathBuf,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use rustix::fs::Stat;
+use rustix::fs::{Mode, OFlags, Stat, fstat, openat2};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Store};
-use crate::digest::{self, Checksums};
+use super::{Key, RESOLVE_IN_BUCKET, Store};
+use crate::digest::{self, Checksums, Digester};
 
 /// The headers that are stored with an object and returned with it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,7 +28,10 @@ pub struct Headers {
 /// An object's metadata.
 ///
 /// A record belongs to one file: that inode, of this size and time of change. A file that was replaced or edited by
-/// hand has no record any more, and gets an ETag made of its inode, size and time.
+/// hand has no record any more, and gets an ETag made of its inode, size and times.
+///
+/// `cp -p` changes only the ctime. The record's own file therefore has, as its modification time, the ctime at which the
+/// content was last known. Another ctime may also come from `chmod` or a new link, so the content decides.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     pub inode: u64,
@@ -62,7 +68,8 @@ impl Record {
             parts: 0,
             upload: None,
         };
-        let identity = format!("{} {} {}", record.inode, record.size, record.modified_ns);
+        let identity =
+            format!("{} {} {} {} {}", record.inode, record.size, record.modified_ns, stat.st_ctime, stat.st_ctime_nsec);
         // The ending tells clients that it is no MD5 of the content.
         record.etag = format!("{}-1", hex::encode(digest::md5(identity.as_bytes())));
         record
@@ -82,22 +89,67 @@ impl Record {
 impl Store {
     /// The record of a file, made up when it has none.
     pub(super) fn record(&self, bucket: &str, key: &str, stat: &Stat) -> Record {
-        let path = self.private("records").join(bucket).join(record_name(key, stat.st_ino));
-        let written = std::fs::read(path).ok().and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok());
-        written.filter(|record| record.matches(stat)).unwrap_or_else(|| Record::by_hand(stat))
+        let path = self.record_path(bucket, key, stat.st_ino);
+        let written = fs::read(&path).ok().and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok());
+        let Some(record) = written.filter(|record| record.matches(stat)) else { return Record::by_hand(stat) };
+        if fs::metadata(&path).and_then(|file| file.modified()).ok() != Some(changed(stat)) {
+            match self.has_content(bucket, key, &record) {
+                Some(true) => self.confirm_record(bucket, key, stat),
+                Some(false) => {
+                    // Without the record, the next request needn't read the content again.
+                    let _ = fs::remove_file(path);
+                    return Record::by_hand(stat);
+                }
+                None => {}
+            }
+        }
+        record
+    }
+
+    /// Notes that the record describes the file's content as of `stat`. A failure only costs a later comparison.
+    pub(super) fn confirm_record(&self, bucket: &str, key: &str, stat: &Stat) {
+        let _ =
+            File::open(self.record_path(bucket, key, stat.st_ino)).and_then(|file| file.set_modified(changed(stat)));
+    }
+
+    /// Compares a file with its record's digests. `None` if it is gone, or if no digest covers all of it.
+    fn has_content(&self, bucket: &str, key: &str, record: &Record) -> Option<bool> {
+        if record.parts > 0 && (record.composite || record.checksums.is_empty()) {
+            return None;
+        }
+        let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let mut file =
+            File::from(openat2(self.bucket(bucket).ok()?, key, flags, Mode::empty(), RESOLVE_IN_BUCKET).ok()?);
+        fstat(&file).ok().filter(|stat| record.matches(stat))?;
+        let is_recorded =
+            |wanted: &str| record.checksums.each().iter().any(|(name, sum)| *name == wanted && sum.is_some());
+        let (mut digester, mut buffer) = (Digester::new(is_recorded), vec![0; 256 << 10]);
+        while let length @ 1.. = file.read(&mut buffer).ok()? {
+            digester.update(&buffer[..length]);
+        }
+        let found = digester.finish();
+        Some(if record.parts == 0 {
+            hex::encode(found.md5) == record.etag
+        } else {
+            found.checksums == record.checksums
+        })
+    }
+
+    fn record_path(&self, bucket: &str, key: &str, inode: u64) -> PathBuf {
+        self.private("records").join(bucket).join(record_name(key, inode))
     }
 
     /// Writes the record. This precedes the file's rename, so that no reader finds the object without it. Records are
     /// named after the inode, so the old file keeps its record until it is replaced.
     pub(super) fn write_record(&self, bucket: &str, key: &Key, record: &Record) -> std::io::Result<()> {
         let folder = self.private("records").join(bucket);
-        std::fs::create_dir_all(&folder)?;
+        fs::create_dir_all(&folder)?;
         self.write_private(&folder.join(record_name(key.as_str(), record.inode)), &serde_json::to_vec(record)?)
     }
 
     pub(super) fn remove_record(&self, bucket: &str, key: &Key, inode: u64) {
         // A record that stays behind is about a file that is gone: it is never read.
-        let _ = std::fs::remove_file(self.private("records").join(bucket).join(record_name(key.as_str(), inode)));
+        let _ = fs::remove_file(self.record_path(bucket, key.as_str(), inode));
     }
 }
 
@@ -107,4 +159,8 @@ fn record_name(key: &str, inode: u64) -> String {
 
 pub fn modified_ns(stat: &Stat) -> i128 {
     i128::from(stat.st_mtime) * 1_000_000_000 + i128::from(stat.st_mtime_nsec)
+}
+
+fn changed(stat: &Stat) -> SystemTime {
+    UNIX_EPOCH + Duration::new(stat.st_ctime.try_into().unwrap_or(0), stat.st_ctime_nsec as u32)
 }

@@ -220,3 +220,21 @@ async fn buckets_are_folders() {
     endpoint.client.delete_bucket().bucket("second").send().await.unwrap();
     assert!(endpoint.client.head_bucket().bucket("second").send().await.is_err());
 }
+
+#[tokio::test]
+async fn new_content_of_the_same_size_and_time_has_another_etag() {
+    use std::os::unix::fs::MetadataExt;
+    let endpoint = Endpoint::start().await;
+    let etag = async || endpoint.client.head_object().bucket(BUCKET).key("key").send().await.unwrap().e_tag;
+    endpoint.client.put_object().bucket(BUCKET).key("key").body(ByteStream::from_static(b"one")).send().await.unwrap();
+    let path = endpoint.file("key");
+    // The first two replace an uploaded object, and the last a file that was put there by hand.
+    for (content, is_same) in [("one", true), ("two", false), ("six", false)] {
+        let (before, old) = (etag().await, fs::metadata(&path).unwrap());
+        while fs::metadata(&path).unwrap().ctime_nsec() == old.ctime_nsec() {
+            fs::write(&path, content).unwrap();
+            fs::File::open(&path).unwrap().set_modified(old.modified().unwrap()).unwrap();
+        }
+        assert_eq!(etag().await == before, is_same, "{content}");
+    }
+}

@@ -116,6 +116,12 @@ async fn a_flipped_byte_is_found_and_never_cached() {
         let before = file.metadata().unwrap();
         std::os::unix::fs::FileExt::write_all_at(&file, &[255], before.len() - 1).unwrap();
         file.set_modified(before.modified().unwrap()).unwrap();
+        // The endpoint keeps the old checksum only if its record has the time of this change.
+        let after = file.metadata().unwrap();
+        let changed = std::time::UNIX_EPOCH + Duration::new(after.ctime() as u64, after.ctime_nsec() as u32);
+        for record in fs::read_dir(grid.object("../.millgrid-s3/records/dev")).unwrap() {
+            fs::File::open(record.unwrap().path()).unwrap().set_modified(changed).unwrap();
+        }
         for source in ["s3://dev/in/x", "s3://dev/in/"] {
             let failure = grid.bring(source, "x").await.unwrap_err();
             assert!(failure.retryable && failure.detail.contains("but the download's is"), "{failure}");
@@ -130,7 +136,7 @@ async fn an_owner_who_waits_for_a_connection_keeps_no_file_from_others() {
     let attempts = ["eve"; 16].map(|owner| grid.stage.inner.web.allowance(owner));
     let _held = futures::future::join_all(attempts.iter().map(|attempt| attempt.acquire())).await;
     let source = format!("https://127.0.0.1/x#sha256={}", "0".repeat(64));
-    let (directory, inputs) = (grid.directory(), [ResolvedInput { source, path: "x".into(), etag: None }]);
+    let (directory, inputs) = (grid.directory(), [ResolvedInput { source, path: "x".into(), etag: None, job: None }]);
     let bring = |owner: &'static str| Box::pin(grid.stage.stage_in(&directory, &inputs, PREFIX, owner));
     tokio::select! {
         biased;
