@@ -1,6 +1,7 @@
 //! The life of one attempt on this worker, from its preparation to the removal of its files.
 
 pub(crate) mod cleanup;
+pub(crate) mod destinations;
 pub(crate) mod exec;
 pub(crate) mod fork_server;
 pub(crate) mod job_outputs;
@@ -12,3 +13,4 @@ pub(crate) mod reuse;
 pub(crate) mod saver;
 pub(crate) mod secrets;
 pub(crate) mod task_proxy;
+pub(crate) mod usage;

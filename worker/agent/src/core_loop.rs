@@ -4,6 +4,7 @@ mod builds;
 mod checkpoints;
 mod contact;
 mod copies;
+mod failed_files;
 mod input;
 mod logs;
 mod nodes;
@@ -35,7 +36,8 @@ use worker_keeper::{
 
 use crate::{
     attempt::{
-        cleanup::Sweeper, exec::Execs, fork_server, launch::Launcher, prepare::Ready, record::Record, task_proxy,
+        cleanup::Sweeper, destinations::Destinations, exec::Execs, fork_server, launch::Launcher, prepare::Ready,
+        record::Record, task_proxy, usage,
     },
     config::Config,
     environment::Environments,
@@ -108,6 +110,9 @@ struct Agent {
     /// Publications that are under way on the threads for staging.
     publishing: HashMap<Key, AbortHandle>,
     copying: HashMap<Key, copies::Copying>,
+    /// The nodes whose files are being kept. Once a node is discarded, its value is whether its logs are wanted.
+    failed_nodes: HashMap<Key, Option<bool>>,
+    destinations: Arc<Destinations>,
     task_logs: Option<TaskLogs>,
     launcher: Launcher,
     /// The pool of user ids; none: tasks run as the worker.
@@ -171,6 +176,7 @@ pub async fn run(
         Environments::open(&mut config, sandbox.clone()).context("can't open the store of Python environments")?;
     let images = Images::open(&mut config, sandbox.as_ref()).context("can't open the image store")?;
     let programs = Programs::open(&mut config);
+    config.labels.insert(proto::results::LABEL.to_owned(), "on".to_owned());
     users.iter_mut().for_each(|users| users.survey(sandbox.as_ref().map(|sandbox| sandbox.writable.as_slice())));
     let jitter = u64::from_le_bytes(*blake3::hash(config.name.as_bytes()).as_bytes().first_chunk().unwrap_or(&[0; 8]));
     let (events, mut incoming) = mpsc::unbounded_channel();
@@ -190,10 +196,13 @@ pub async fn run(
         let bundle = leftover.bundle;
         leftover.logs.iter().map(move |log| (Key::from(log.key), (bundle, *log))).collect::<Vec<_>>()
     };
+    let stage = Stage::new(settings).context("can't prepare staging")?;
     let mut agent = Agent {
         left: leftovers.iter().flat_map(in_bundle).collect(),
         leftovers,
-        stage: Stage::new(settings).context("can't prepare staging")?,
+        destinations: Arc::new(Destinations::new(stage.clone(), Arc::clone(&grid))),
+        stage,
+        failed_nodes: HashMap::new(),
         blobs: Blobs::new(Arc::clone(&grid)),
         grounds: SessionRecord::read(&config.state_dir),
         uploads: None,
@@ -248,6 +257,7 @@ pub async fn run(
     agent.check_disk_space();
     agent.step(agent.stage.noted_large_inputs());
     agent.staging.spawn(agent.stage.clone().sync_cache());
+    agent.staging.spawn(usage::report(agent.config.state_dir.clone(), agent.events.clone()));
     agent.find_keeper();
     let mut disks = tokio::time::interval(DISK_CHECK_INTERVAL);
     disks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -328,6 +338,10 @@ impl Agent {
             Event::Input(input) => {
                 if let Input::PublishEnded { key, .. } = &input {
                     self.publishing.remove(key);
+                } else if let Input::FilesKept { key, .. } = &input
+                    && let Some(Some(logs)) = self.failed_nodes.remove(key)
+                {
+                    self.discard(*key, logs);
                 }
                 self.step(input);
             }
@@ -437,6 +451,7 @@ impl Agent {
                 self.tell_keeper(from_agent::Message::Stop(protocol::Stop { key, immediately }));
             }
             Effect::StageOut { key } => self.stage_out(key),
+            Effect::KeepFiles { key, cause, exit_code } => self.keep_files(key, cause, exit_code),
             Effect::SaveCheckpoint { key } => self.save_last_checkpoint(key),
             Effect::DeleteCheckpoints { key } => self.delete_checkpoints(key),
             Effect::ProveLogs { key, stdout_bytes, stderr_bytes } => self.prove_logs(key, stdout_bytes, stderr_bytes),

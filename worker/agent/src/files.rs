@@ -20,6 +20,7 @@ use std::{
 use rustix::{
     fs::{CWD, Mode, OFlags, ResolveFlags, mkdirat, openat, openat2},
     process::geteuid,
+    time::{ClockId, clock_gettime},
 };
 
 /// Longest file that is read whole: notices, notes, records.
@@ -100,6 +101,29 @@ pub fn length(path: &Path) -> Option<u64> {
     }
     let found = openat2(CWD, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), STRAIGHT).ok()?;
     File::from(found).metadata().ok().filter(fs::Metadata::is_file).map(|file| file.len())
+}
+
+/// The time of a file's last change, in seconds and nanoseconds.
+pub fn changed_at(file: &fs::Metadata) -> (i64, i64) {
+    // Other tasks change the ctime of a cached input when they link it.
+    match file.nlink() > 1 && file.permissions().readonly() {
+        true => (file.mtime(), file.mtime_nsec()),
+        false => (file.ctime(), file.ctime_nsec()),
+    }
+}
+
+/// The earliest time that a change of a file gets from now on. This clock ticks every few milliseconds.
+pub fn now_ns() -> i64 {
+    let now = clock_gettime(ClockId::RealtimeCoarse);
+    now.tv_sec * 1_000_000_000 + now.tv_nsec
+}
+
+/// Waits until [`now_ns`] is later than all changes so far, or for a few ticks if the clock is set back.
+pub async fn next_tick() {
+    let began = clock_gettime(ClockId::Realtime);
+    for _ in (0..20).take_while(|_| clock_gettime(ClockId::RealtimeCoarse) <= began) {
+        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+    }
 }
 
 /// A directory, to reach what is in it.

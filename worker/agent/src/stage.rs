@@ -15,6 +15,7 @@ mod copies;
 mod current;
 mod direct;
 mod download;
+pub mod failed_files;
 mod failure;
 mod input;
 mod locality;
@@ -109,6 +110,8 @@ pub struct ResolvedInput {
     pub path: String,
     /// The ETag that the object must have, if it is pinned.
     pub etag: Option<String>,
+    /// The job that has published the object, as a coordinator says; it may then be in the grid's place.
+    pub job: Option<u64>,
 }
 
 /// Files that a task leaves for others.
@@ -122,12 +125,27 @@ pub struct ResolvedOutput {
     pub optional: bool,
     /// Whether directories that match are published and execute bits are kept: see `JobSpec.current_staging`.
     pub current_staging: bool,
+    /// Whether the grid has chosen the prefix. A file's whole path is then appended to it.
+    pub to_grid: bool,
 }
 
 impl ResolvedOutput {
     /// An output whose placeholders were replaced.
     pub fn new(output: &proto::v1::Output, current_staging: bool) -> Self {
-        Self { glob: output.glob.clone(), prefix: output.prefix.clone(), optional: output.optional, current_staging }
+        Self {
+            glob: output.glob.clone(),
+            prefix: output.prefix.clone(),
+            optional: output.optional,
+            current_staging,
+            to_grid: output.to_grid,
+        }
+    }
+
+    /// The object that the file at `path` becomes.
+    fn object(&self, glob: &Glob, path: &str) -> Result<ObjectUrl, StageFailure> {
+        let mut object = ObjectUrl::parse(&self.prefix)?;
+        object.key.push_str(path.strip_prefix(glob.folder()).filter(|_| !self.to_grid).unwrap_or(path));
+        Ok(object)
     }
 
     fn parse_glob(&self) -> Result<Glob, StageFailure> {

@@ -4,6 +4,8 @@
 
 #[path = "agent/grid.rs"]
 mod grid;
+#[path = "agent/reruns.rs"]
+mod reruns;
 #[path = "agent/secrets.rs"]
 mod secrets;
 #[path = "agent/staging.rs"]

@@ -4,6 +4,7 @@ mod ahead;
 mod bounds;
 mod checkpoints;
 mod ends;
+mod failed_files;
 mod limits;
 mod nodes;
 mod stops;
@@ -52,6 +53,8 @@ enum AttemptState {
     /// The attempt ended without success and its last checkpoint is being saved; `kill` is why it was told to stop. Left
     /// when the save ends, or the machine goes.
     Saving { exit: Exit, kill: Option<Cause> },
+    /// The attempt has failed and its files are being uploaded. Left when that ends, by a kill, or when the machine goes.
+    KeepingFiles { ended: Box<Ended>, unproven: bool },
     /// The attempt's end or its return is in the upstream; left by the acknowledgement.
     Reported,
 }
@@ -186,6 +189,7 @@ impl Attempts {
             | AttemptState::Running { .. }
             | AttemptState::StagingOut { .. }
             | AttemptState::Saving { .. }
+            | AttemptState::KeepingFiles { .. }
             | AttemptState::Reported => false,
         })
     }
@@ -201,6 +205,7 @@ impl AttemptState {
             | Self::Ready { .. }
             | Self::StagingOut { .. }
             | Self::Saving { .. }
+            | Self::KeepingFiles { .. }
             | Self::Reported => false,
         }
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use proto::v1::{ExecOrder, GrantedJob, InputData, Manifest, ReadLog, Resources, WorkerMessage};
+use proto::v1::{Cause, ExecOrder, GrantedJob, InputData, Manifest, ReadLog, Resources, WorkerMessage};
 
 use crate::Key;
 
@@ -92,6 +92,15 @@ pub enum Effect {
         /// The attempt.
         key: Key,
     },
+    /// Upload the files of a failed attempt; answered by `FilesKept`. A node's `Discard` may come before that.
+    KeepFiles {
+        /// The attempt.
+        key: Key,
+        /// The cause of the attempt's end.
+        cause: Cause,
+        /// The exit code of its process.
+        exit_code: i32,
+    },
     /// Save the checkpoint of an attempt whose process has ended; answered by `CheckpointSaved`.
     SaveCheckpoint {
         /// The attempt.
@@ -111,7 +120,7 @@ pub enum Effect {
         /// Length of the attempt's standard error.
         stderr_bytes: u64,
     },
-    /// Break off `Prepare`, `StageOut` or `SaveCheckpoint`; no answer is wanted any more, a late one is ignored.
+    /// Break off `Prepare`, `StageOut`, `KeepFiles` or `SaveCheckpoint`; no answer is wanted any more, a late one is ignored.
     BreakOff {
         /// The attempt.
         key: Key,

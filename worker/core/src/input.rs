@@ -112,6 +112,18 @@ pub enum Input {
         /// `Err`: the previous checkpoint remains valid.
         result: Result<(), AttemptError>,
     },
+    /// `Effect::KeepFiles` is done.
+    FilesKept {
+        /// The attempt.
+        key: Key,
+        /// An addition to the end's detail; may be empty.
+        note: String,
+    },
+    /// The current usage of running attempts, for display; replaces the previous report.
+    Usage {
+        /// One entry for each attempt.
+        usage: Vec<proto::v1::AttemptUsage>,
+    },
     /// `Effect::ProveLogs` is done.
     LogsProven {
         /// The attempt.

@@ -12,7 +12,7 @@ pub use handover::OrderProgress;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::{End, Exit, KeptSession, Key};
+use crate::{End, Exit, KeptSession, Key, details};
 
 /// Longest text about an end, bytes.
 pub const MAX_DETAIL: usize = 512;
@@ -369,13 +369,16 @@ impl<T> Table<T> {
     /// Records that a process and its descendants are gone. The reason of a stop, if any, overrides `exit.end`.
     pub fn ended(&mut self, key: Key, exit: Exit, now: Now) {
         let Some(process) = self.processes.get(&key) else { return };
-        let exit = Exit {
+        let mut exit = Exit {
             end: process.reason.unwrap_or(exit.end),
             killed: process.signal == Some(Signal::Kill),
             start_time_ms: process.start_time_ms,
             run_ms: now.boot_ms.saturating_sub(process.start_boot_ms),
             ..exit
         };
+        if exit.end == End::TimeLimit && process.order.time_limit_ms > 0 {
+            exit.detail = details::join(&details::time_limit(exit.run_ms, process.order.time_limit_ms), &exit.detail);
+        }
         self.finish(key, exit, now);
     }
 

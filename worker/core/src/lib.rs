@@ -10,6 +10,7 @@
 mod attempts;
 mod cached;
 mod contact;
+mod details;
 mod disks;
 mod effect;
 mod input;
@@ -31,7 +32,7 @@ use attempts::{Attempts, DyingProcess};
 use cached::CachedInputs;
 use disks::Disks;
 use link::{Link, LinkState};
-use proto::v1::{CoordinatorMessage, Staging, WorkerMessage, coordinator_message, worker_message};
+use proto::v1::{AttemptUsage, CoordinatorMessage, Staging, WorkerMessage, coordinator_message, worker_message};
 use publications::Publications;
 use recent::{Ended, Specs};
 use reclaim::Reclaim;
@@ -61,6 +62,7 @@ pub struct Core {
     nonce: u64,
     free_memory_mib: u64,
     staging: Vec<Staging>,
+    usage: Vec<AttemptUsage>,
     cached: CachedInputs,
     upstream: Upstream,
     attempts: Attempts,
@@ -90,6 +92,7 @@ impl Core {
             nonce: 0,
             free_memory_mib: 0,
             staging: Vec::new(),
+            usage: Vec::new(),
             cached: CachedInputs::default(),
             upstream: Upstream::default(),
             attempts: Attempts::default(),
@@ -141,12 +144,14 @@ impl Core {
             Input::Cached { inputs, cache_mib } => self.inputs_cached(inputs, cache_mib),
             Input::StagedOut { key, result } => self.staged_out(key, result),
             Input::CheckpointSaved { key, result } => self.checkpoint_saved(key, result),
+            Input::FilesKept { key, note } => self.files_kept(key, &note),
             Input::LogsProven { key, log_proof } => self.logs_proven(key, log_proof),
             Input::PublishEnded { key, result } => self.publish_ended(key, result),
             Input::SpotNotice { ends_ms } => self.spot_notice(ends_ms),
             Input::FreeMemory { mib } => self.free_memory_mib = mib,
             Input::FullDisk { which } => self.disks_changed(which),
             Input::Staging { staging } => self.staging = staging,
+            Input::Usage { usage } => self.usage = usage,
         }
     }
 

@@ -223,6 +223,7 @@ impl Core {
             full_disk: self.disks.full().to_owned(),
             staging: self.staging.clone(),
             cached_inputs: self.cached.list(),
+            usage: self.usage.clone(),
         };
         self.send(stream, worker_message::Message::Renew(renew));
         self.send_reclaim_notice();

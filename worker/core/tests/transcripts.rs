@@ -143,6 +143,7 @@ impl Player {
             "ready" => Input::NodeReady { key: keys[0], ready: NodeReady::default() },
             "started" => Input::Started { key: keys[0], start_time_ms: 7 },
             "exited" => Input::Exited { key: keys[0], exit: Exit { unproven: has("long-log"), ..exit(words[2]) } },
+            "kept" => Input::FilesKept { key: keys[0], note: String::new() },
             "proven" => Input::LogsProven { key: keys[0], log_proof: "proof".into() },
             "staged-out" => Input::StagedOut {
                 key: keys[0],
@@ -254,6 +255,7 @@ impl Player {
             Effect::Stop { key, immediately } => {
                 format!("keeper: {} {key}", if immediately { "kill" } else { "stop" })
             }
+            Effect::KeepFiles { key, .. } => format!("keep files {key}"),
             Effect::StageOut { key } => format!("stage out {key}"),
             Effect::SaveCheckpoint { key } => format!("save the checkpoint of {key}"),
             Effect::DeleteCheckpoints { key } => format!("delete checkpoints up to {key}"),
@@ -357,7 +359,7 @@ fn cause(word: &str) -> Option<Cause> {
 /// Jobs from 100 on have outputs, those from 200 to 299 a limit of 5 s, and those from 300 on three nodes.
 /// Jobs from 10 to 99 need two cpus, others one.
 fn job(id: u64) -> GrantedJob {
-    let output = proto::v1::Output { glob: "*".into(), prefix: "s3://b/".into(), optional: false, stream: false };
+    let output = proto::v1::Output { glob: "*".into(), prefix: "s3://b/".into(), ..Default::default() };
     let spec = JobSpec {
         outputs: if id >= 100 { vec![output] } else { Vec::new() },
         checkpoint: has_checkpoint(id).then(Default::default),
@@ -372,7 +374,7 @@ fn job(id: u64) -> GrantedJob {
         resources: Some(resources(id)),
         owner: "me".into(),
         time_limit_ms,
-        legacy_syntax: false,
+        ..Default::default()
     }
 }
 

@@ -4,13 +4,17 @@
 //! the descriptors of the guest's pipes or terminal, or none if it refuses, and later with one `Exited`. Input and output don't
 //! pass the keeper. Each further byte from the agent is the number of a signal for the guest. The keeper kills the guest when
 //! the connection or the task ends.
+//!
+//! The same socket serves two requests without a guest: [`connect`] and [`measure`].
 
 mod host;
+mod port;
 mod terminal;
 
 use std::{
     io::{self, IoSliceMut, Read, Write},
     mem::MaybeUninit,
+    net::TcpStream,
     os::{fd::OwnedFd, unix::net::UnixStream},
     path::Path,
     time::Duration,
@@ -25,7 +29,7 @@ pub use terminal::resize;
 
 use crate::{
     frames,
-    protocol::{Exec, Exited},
+    protocol::{Exec, Exited, Key, Readings},
     socket,
 };
 
@@ -48,24 +52,50 @@ pub struct ExecProcess {
 impl ExecProcess {
     /// Has the keeper of this directory start a guest, and waits for that. An error has a text for the user.
     pub fn start(directory: &Path, order: &Exec) -> io::Result<ExecProcess> {
-        let mut control = socket::connect_to(directory, socket::EXEC).map_err(|error| {
-            io::Error::other(format!("the worker's keeper is gone, or of an older release: {error}"))
-        })?;
-        control.set_read_timeout(Some(LOAD_TIMEOUT))?;
-        let mut frame = Vec::new();
-        frames::encode(order, &mut frame).map_err(io::Error::other)?;
-        control.write_all(&frame)?;
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
-        let mut ancillary = RecvAncillaryBuffer::new(&mut space);
-        recvmsg(&control, &mut [IoSliceMut::new(&mut [0])], &mut ancillary, RecvFlags::CMSG_CLOEXEC)?;
-        if let Some(RecvAncillaryMessage::ScmRights(mut files)) = ancillary.drain().next()
-            && let (Some(stdin), Some(stdout)) = (files.next(), files.next())
-        {
-            control.set_nonblocking(true)?;
-            return Ok(ExecProcess { control, stdin, stdout, stderr: files.next() });
-        }
-        Err(end(&control).map_or(io::ErrorKind::TimedOut.into(), |refused| io::Error::other(refused.detail)))
+        let control = request(directory, order)?;
+        let mut files = receive_descriptors(&control)?.into_iter();
+        let (stdin, stdout) = files.next().zip(files.next()).ok_or_else(|| refusal(&control))?;
+        control.set_nonblocking(true)?;
+        Ok(ExecProcess { control, stdin, stdout, stderr: files.next() })
     }
+}
+
+/// Has the keeper connect to a port on which a task listens. An error has a text for the user.
+pub fn connect(directory: &Path, key: Key, port: u32) -> io::Result<TcpStream> {
+    let control = request(directory, &Exec { key: Some(key), forward_port: port, ..Exec::default() })?;
+    let [socket]: [OwnedFd; 1] = receive_descriptors(&control)?.try_into().map_err(|_| refusal(&control))?;
+    Ok(socket.into())
+}
+
+/// Has the keeper read the usage of all running tasks. Fails with a keeper of an older release.
+pub fn measure(directory: &Path) -> io::Result<Readings> {
+    let mut answer = Vec::new();
+    request(directory, &Exec { measure: true, ..Exec::default() })?.read_to_end(&mut answer)?;
+    Readings::decode(answer.as_slice()).map_err(io::Error::other)
+}
+
+fn request(directory: &Path, order: &Exec) -> io::Result<UnixStream> {
+    let mut control = socket::connect_to(directory, socket::EXEC)
+        .map_err(|error| io::Error::other(format!("the worker's keeper is gone, or of an older release: {error}")))?;
+    control.set_read_timeout(Some(LOAD_TIMEOUT))?;
+    let mut frame = Vec::new();
+    frames::encode(order, &mut frame).map_err(io::Error::other)?;
+    control.write_all(&frame)?;
+    Ok(control)
+}
+
+fn receive_descriptors(control: &UnixStream) -> io::Result<Vec<OwnedFd>> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
+    let mut ancillary = RecvAncillaryBuffer::new(&mut space);
+    recvmsg(control, &mut [IoSliceMut::new(&mut [0])], &mut ancillary, RecvFlags::CMSG_CLOEXEC)?;
+    match ancillary.drain().next() {
+        Some(RecvAncillaryMessage::ScmRights(files)) => Ok(files.collect()),
+        _ => Ok(Vec::new()),
+    }
+}
+
+fn refusal(control: &UnixStream) -> io::Error {
+    end(control).map_or(io::ErrorKind::TimedOut.into(), |refused| io::Error::other(refused.detail))
 }
 
 /// Reads how a guest has ended, once; none while it runs.

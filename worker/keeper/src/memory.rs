@@ -8,6 +8,7 @@ use crate::{
     clock::now,
     process,
     process_tree::{self, Stat},
+    protocol::{Reading, Readings},
     shared::Shared,
     table::{Watch, Watched},
     task_tag::TaskTag,
@@ -32,34 +33,51 @@ pub(crate) fn run(shared: &Shared) -> ! {
         let (limited, watched): (Vec<_>, Vec<_>) = watched.into_iter().partition(|task| task.quarters.slot.is_some());
         for task in limited {
             if task.quarters.slot.is_some_and(|slot| slot.is_out_of_memory()) {
-                shared.lock().out_of_memory(task.main, task.key, now());
+                shared.lock().out_of_memory(task.main, task.key, 0, now());
             }
         }
         let members = if watched.is_empty() { Vec::new() } else { members(&watched) };
         for (Watched { main, key, limit_mib, .. }, members) in watched.into_iter().zip(members) {
-            if exceeds(&members, limit_mib.saturating_mul(1024)) {
-                shared.lock().out_of_memory(main, key, now());
+            if let Some(used_kib) = use_above(&members, limit_mib.saturating_mul(1024)) {
+                shared.lock().out_of_memory(main, key, used_kib, now());
             }
         }
         thread::sleep(INTERVAL);
     }
 }
 
-/// Whether these processes together use more memory than the limit.
-fn exceeds(members: &[(i32, Stat)], limit_kib: u64) -> bool {
+/// The current usage of all running tasks.
+pub(crate) fn readings(shared: &Shared) -> Readings {
+    let tasks = shared.lock().watched(Watch::All);
+    if tasks.is_empty() {
+        return Readings::default();
+    }
+    let reading = |(task, members): (&Watched, Vec<(i32, Stat)>)| Reading {
+        key: Some(task.key.into()),
+        cpu_ms: process_tree::cpu_ms_of(members.iter().map(|(pid, _)| *pid)),
+        memory_kib: match members.as_slice() {
+            [(_, only)] => only.resident_kib(),
+            several => several.iter().map(|(pid, stat)| share_kib(*pid, stat.parent)).sum(),
+        },
+    };
+    Readings { tasks: tasks.iter().zip(members(&tasks)).map(reading).collect() }
+}
+
+/// The memory that these processes use together, if it is more than the limit.
+fn use_above(members: &[(i32, Stat)], limit_kib: u64) -> Option<u64> {
     // Resident pages are cheap to read, but count shared ones several times.
     let mut sizes: Vec<u64> = members.iter().map(|(_, stat)| stat.resident_kib()).collect();
     // A process that exits between two readings passes its share on to those that are read after it. The second round
     // finds it gone, so each process's smallest reading counts no page twice.
     for _ in 0..2 {
         if sizes.iter().sum::<u64>() <= limit_kib {
-            return false;
+            return None;
         }
         for (size_kib, (pid, stat)) in sizes.iter_mut().zip(members) {
             *size_kib = share_kib(*pid, stat.parent).min(*size_kib);
         }
     }
-    sizes.iter().sum::<u64>() > limit_kib
+    Some(sizes.iter().sum()).filter(|used_kib| *used_kib > limit_kib)
 }
 
 /// A process's present share of its task's memory; 0 if it has ended.
@@ -71,7 +89,7 @@ fn share_kib(pid: i32, parent: i32) -> u64 {
 }
 
 /// The processes of each of these tasks.
-fn members(watched: &[Watched]) -> Vec<Vec<(i32, Stat)>> {
+pub(crate) fn members(watched: &[Watched]) -> Vec<Vec<(i32, Stat)>> {
     let (all, keeper) = (process_tree::all(), std::process::id() as i32);
     let mut members = vec![Vec::new(); watched.len()];
     let mut owners: HashMap<i32, Option<usize>> =

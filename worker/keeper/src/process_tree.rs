@@ -112,11 +112,16 @@ pub(crate) fn inner_pid(pid: i32) -> Option<i32> {
 
 /// The cpu time of these processes, of their descendants, and of all that they have reaped.
 pub(crate) fn cpu_ms(pids: Vec<i32>) -> u64 {
+    cpu_ms_of(with_descendants(pids).into_iter())
+}
+
+/// Like [`cpu_ms`], without descendants.
+pub(crate) fn cpu_ms_of(pids: impl Iterator<Item = i32>) -> u64 {
     let ticks = |pid: i32| -> Option<u64> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         (14..=17).map(|number| field(&stat, number)?.parse::<u64>().ok()).sum()
     };
-    with_descendants(pids).into_iter().filter_map(ticks).sum::<u64>() * 1_000 / rustix::param::clock_ticks_per_second()
+    pids.filter_map(ticks).sum::<u64>() * 1_000 / rustix::param::clock_ticks_per_second()
 }
 
 fn group(pid: i32) -> Option<i32> {

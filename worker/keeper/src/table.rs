@@ -107,6 +107,8 @@ impl RunningProcess {
 pub(crate) enum Watch {
     Memory,
     Disk,
+    /// Any task, with or without a limit.
+    All,
 }
 
 /// A running task with such a limit.
@@ -114,6 +116,8 @@ pub(crate) struct Watched {
     pub main: i32,
     pub mark: Option<TaskTag>,
     pub key: Key,
+    /// The task's user; 0: the keeper's.
+    pub user: u32,
     /// The memory limit; 0: none.
     pub limit_mib: u64,
     pub disk: Option<Arc<Disk>>,
@@ -311,11 +315,13 @@ impl ProcessTable {
         let limited = self.pids.iter().filter(|(_, main)| match watch {
             Watch::Memory => main.made.memory_mib > 0,
             Watch::Disk => main.made.disk.is_some(),
+            Watch::All => true,
         });
         let watched = |(pid, Main { key, made, .. }): (&i32, &Main)| Watched {
             main: *pid,
             mark: made.mark,
             key: *key,
+            user: made.spawn.room.as_ref().map_or(0, |room| room.user),
             limit_mib: made.memory_mib,
             disk: made.disk.clone(),
             quarters: made.quarters.clone(),
@@ -324,8 +330,9 @@ impl ProcessTable {
     }
 
     /// Kills a task that exceeded its memory limit, if `pid` is still its process.
-    pub fn out_of_memory(&mut self, pid: i32, key: Key, now: Now) {
-        if self.pids.get(&pid).is_some_and(|main| main.key == key) {
+    pub fn out_of_memory(&mut self, pid: i32, key: Key, used_kib: u64, now: Now) {
+        if let Some(Main { made, .. }) = self.pids.get_mut(&pid).filter(|main| main.key == key) {
+            made.reaped.max_memory_kib = made.reaped.max_memory_kib.max(used_kib);
             self.decide(|core| core.end(key, End::OutOfMemory, Signal::Kill, now));
         }
     }

@@ -8,6 +8,7 @@ mod fork_servers;
 mod grid;
 mod guests;
 mod limits;
+mod ports;
 mod sandboxes;
 mod streams;
 mod systemd;

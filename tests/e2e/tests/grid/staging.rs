@@ -220,3 +220,39 @@ fn a_file_from_a_listed_server_is_resumed_checked_and_cached() {
     drop(server);
     grid.succeeds(submit("127.0.0.1", right), SHORT_TIMEOUT);
 }
+
+#[test]
+fn the_grids_place_takes_nodes_and_arrays_until_the_quota_is_used() {
+    let grid = Grid::start(Options::default());
+    grid.reconfigure(|lines| format!("result_quota_gib = 1\n{lines}"));
+    let nodes = ["--nodes", "2", "--out", "n"];
+    let first = grid.submit_shell(&nodes, "echo good {index} > n");
+    grid.succeeds(first, SHORT_TIMEOUT);
+    let results = grid.stored("results", "good");
+    assert_eq!(results.len(), 2);
+
+    let gate = grid.file("gate").display().to_string();
+    let script = format!(
+        "echo bad > n; [ {{index}} = 0 ] && touch {gate} && sleep 600; until [ -e {gate} ]; do sleep 0.1; done; exit 3"
+    );
+    grid.fails(grid.submit_shell(&nodes, &script), "exit_code", SHORT_TIMEOUT);
+    until("the files of both nodes are kept", SHORT_TIMEOUT, || grid.stored("failed", "bad").len() == 2);
+
+    let array = grid.submit_shell(&["--array", "4-5", "--out", "n"], "echo {index} > n; [ {index} = 5 ]");
+    grid.wait_for_end(array, SHORT_TIMEOUT);
+    let merge = grid.millgrid(["run", "--in", &format!("job:{array}/:all"), "--", "cat", "all/5/n"]);
+    assert_eq!(merge.ok().stdout, "5\n");
+
+    fs::File::create(&results[0]).unwrap().set_len(1 << 30).unwrap();
+    let run = || grid.millgrid(["run", "--out", "n", "--", "touch", "n"]);
+    until("the quota refuses a task", SHORT_TIMEOUT, || {
+        // A new agent has no cached answer.
+        for worker in ["worker-1", "worker-2"] {
+            grid.dev("kill", &[worker, "--agent-only"]).ok();
+            grid.dev("restart", &[worker]).ok();
+        }
+        run().stderr.contains("the quota is 1024 MiB; delete some with `millgrid job clean JOB`")
+    });
+    grid.millgrid(["job", "clean", &first.to_string()]).ok();
+    until("a task starts again", SHORT_TIMEOUT, || !run().stderr.contains("quota"));
+}

@@ -141,6 +141,7 @@ fn streamed_outputs_travel_while_the_task_runs_and_appear_as_it_left_them() {
     until("no upload is left", SHORT_TIMEOUT, || open_uploads(&grid) == 0);
 
     let id = grid.submit_shell(&["--out", "x=s3://dev/never/", "--out-stream"], "echo x > x; sleep 600");
+    until("its process runs", SHORT_TIMEOUT, || grid.task(id)["state"] == "running");
     until("its upload has begun", SHORT_TIMEOUT, || open_uploads(&grid) == 1);
     grid.millgrid(["cancel", &id.to_string()]).ok();
     until("its upload is aborted", SHORT_TIMEOUT, || open_uploads(&grid) == 0);

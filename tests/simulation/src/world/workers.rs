@@ -188,6 +188,7 @@ Wanted::SaveCheckpoint { key } => {
 let delay_us = self.random.skewed(2_000_000);
 self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) });
 }
+            Wanted::KeepFiles { key, .. } => self.tell_after(SOCKET_US, worker, Input::FilesKept { key, note: String::new() }),
             Wanted::Publish { key, manifest, .. } => {
                 let complete = |entry: &ManifestEntry| self.store.complete(&entry.key, &entry.upload_id, key);
                 let result = if manifest.entries.iter().all(complete) {

@@ -1,8 +1,9 @@
 //! Commands beside running tasks, from `task exec` or from other nodes of their job: whose they are, how many there may be, and for how long.
 //!
 //! A start only records the command; the next step runs it. A caller repeats a start whose answer was lost, perhaps to
-//! another agent or attempt, and no command has run by then.
+//! another agent or attempt, and no command has run by then. A forwarded TCP connection is treated like a command.
 
+mod connection;
 mod process;
 
 use std::{
@@ -27,7 +28,7 @@ use tokio::{
 };
 use worker_core::Key;
 
-use self::process::Process;
+use self::{connection::Connection, process::Process};
 use crate::node;
 
 /// The most commands at a time on this worker, and those of one caller.
@@ -36,6 +37,9 @@ const COMMANDS_OF_CALLER: usize = 16;
 /// The same for commands from nodes, which are counted apart: those on this worker, and those in one node.
 const NODE_COMMANDS: usize = 256;
 const COMMANDS_IN_NODE: usize = 64;
+/// The same for forwarded connections: those on this worker, and those to one task.
+const CONNECTIONS: usize = 256;
+const CONNECTIONS_TO_TASK: usize = 128;
 /// The pause before a node is told to repeat a start that came before its target's own.
 const EARLY_START_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Closed commands that are remembered, so that a late repeat of a start runs nothing.
@@ -48,7 +52,7 @@ const HOLD: Duration = Duration::from_secs(4);
 /// The caller, and the id that the caller has drawn.
 type Name = (String, String);
 /// The process is started by the first step that waits for it, and killed when the last copy is dropped.
-type Started = Shared<BoxFuture<'static, Result<Arc<Process>, Arc<io::Error>>>>;
+type Started = Shared<BoxFuture<'static, Result<Arc<Target>, Arc<io::Error>>>>;
 
 /// All commands of this agent. They end with it.
 pub struct Execs {
@@ -57,9 +61,23 @@ pub struct Execs {
     closed: VecDeque<Name>,
 }
 
+/// The other end of a caller's reads and writes.
+enum Target {
+    Process(Box<Process>),
+    Connection(Box<Connection>),
+}
+
+/// Each kind has limits of its own.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    OfPerson,
+    OfNode,
+    Connection,
+}
+
 struct Command {
     key: Key,
-    from_node: bool,
+    kind: Kind,
     started: Started,
     heard: Instant,
 }
@@ -108,30 +126,53 @@ impl Execs {
     }
 
     fn start(&mut self, name: Name, key: Key, start: ExecStart) -> io::Result<Started> {
-        let from_node = start.from_node;
-        self.check_room(&name.0, key, from_node)?;
-        if from_node {
-            node::set_entered(&self.directory(key), true);
-        } else {
-            tracing::info!(attempt = %key, caller = name.0, id = name.1, "starting an `exec` command in a task");
+        let kind = match (start.forward_port, start.from_node) {
+            (1.., _) => Kind::Connection,
+            (0, true) => Kind::OfNode,
+            (0, false) => Kind::OfPerson,
+        };
+        self.check_room(&name.0, key, kind)?;
+        match kind {
+            Kind::OfNode => node::set_entered(&self.directory(key), true),
+            Kind::OfPerson => {
+                tracing::info!(attempt = %key, caller = name.0, id = name.1, "starting an `exec` command in a task");
+            }
+            Kind::Connection => tracing::debug!(attempt = %key, caller = name.0, "forwarding a connection"),
         }
-        let started = Process::start(self.state_dir.clone(), key, start);
+        let state_dir = self.state_dir.clone();
+        let started = async move {
+            match start.forward_port {
+                0 => Process::start(state_dir, key, start).await.map(Box::new).map(Target::Process),
+                port => Connection::open(state_dir, key, port).await.map(Box::new).map(Target::Connection),
+            }
+        };
         let started = started.map(|result| result.map(Arc::new).map_err(Arc::new)).boxed().shared();
-        self.commands.insert(name, Command { key, from_node, started: started.clone(), heard: Instant::now() });
+        self.commands.insert(name, Command { key, kind, started: started.clone(), heard: Instant::now() });
         Ok(started)
     }
 
-    fn check_room(&self, caller: &str, key: Key, from_node: bool) -> io::Result<()> {
-        let alike = self.commands.iter().filter(|(_, command)| command.from_node == from_node);
-        let own = alike.clone().filter(|(name, command)| if from_node { command.key == key } else { name.0 == caller });
-        match (from_node, alike.count(), own.count()) {
-            (true, NODE_COMMANDS.., _) | (true, _, COMMANDS_IN_NODE..) => Err(io::Error::other(format!(
-                "a worker runs at most {NODE_COMMANDS} commands from nodes, and {COMMANDS_IN_NODE} in one node; start one \
+    fn check_room(&self, caller: &str, key: Key, kind: Kind) -> io::Result<()> {
+        let alike = self.commands.iter().filter(|(_, command)| command.kind == kind);
+        let own = alike
+            .clone()
+            .filter(|(name, command)| if kind == Kind::OfPerson { name.0 == caller } else { command.key == key });
+        match (kind, alike.count(), own.count()) {
+            (Kind::OfNode, NODE_COMMANDS.., _) | (Kind::OfNode, _, COMMANDS_IN_NODE..) => {
+                Err(io::Error::other(format!(
+                    "a worker runs at most {NODE_COMMANDS} commands from nodes, and {COMMANDS_IN_NODE} in one node; start one \
                  command that starts the others"
-            ))),
-            (false, COMMANDS.., _) | (false, _, COMMANDS_OF_CALLER..) => Err(io::Error::other(format!(
-                "a worker runs at most {COMMANDS} `exec` commands, and {COMMANDS_OF_CALLER} per caller; end one first"
-            ))),
+                )))
+            }
+            (Kind::OfPerson, COMMANDS.., _) | (Kind::OfPerson, _, COMMANDS_OF_CALLER..) => {
+                Err(io::Error::other(format!(
+                    "a worker runs at most {COMMANDS} `exec` commands, and {COMMANDS_OF_CALLER} per caller; end one first"
+                )))
+            }
+            (Kind::Connection, CONNECTIONS.., _) | (Kind::Connection, _, CONNECTIONS_TO_TASK..) => {
+                Err(io::Error::other(format!(
+                    "a worker forwards at most {CONNECTIONS} connections, and {CONNECTIONS_TO_TASK} to one task; close some"
+                )))
+            }
             _ => Ok(()),
         }
     }
@@ -152,11 +193,13 @@ impl Execs {
     }
 
     fn close(&mut self, name: Name) {
-        if let Some(Command { key, from_node, started, .. }) = self.commands.remove(&name) {
-            if let Some(Ok(process)) = started.peek() {
-                process.kill();
+        if let Some(Command { key, kind, started, .. }) = self.commands.remove(&name) {
+            match started.peek().and_then(|started| started.as_deref().ok()) {
+                Some(Target::Process(process)) => process.kill(),
+                Some(Target::Connection(connection)) => connection.close(),
+                None => {}
             }
-            if from_node && !self.commands.values().any(|other| other.from_node && other.key == key) {
+            if kind == Kind::OfNode && !self.commands.values().any(|other| other.kind == kind && other.key == key) {
                 node::set_entered(&self.directory(key), false);
             }
         }
@@ -185,13 +228,18 @@ async fn carry_out(started: Option<Started>, step: Option<Step>) -> io::Result<E
     if matches!(step, Some(Step::Start(_))) {
         return Ok(ExecTaskResponse::default());
     }
-    let process = started.await.map_err(io::Error::other)?;
-    match step {
-        Some(Step::Read(read)) => process.read(read.number).await,
-        Some(Step::Write(write)) => process.write(write.number, &write.data).await,
-        Some(Step::Resize(size)) => process.resize(size).map(|()| ExecTaskResponse::default()),
-        Some(Step::Signal(signal)) => process.signal(signal).await.map(|()| ExecTaskResponse::default()),
-        Some(Step::Start(_) | Step::Close(_)) | None => Ok(ExecTaskResponse::default()),
+    let done = |()| ExecTaskResponse::default();
+    match (&*started.await.map_err(io::Error::other)?, step) {
+        (Target::Process(process), Some(Step::Read(read))) => process.read(read.number).await,
+        (Target::Process(process), Some(Step::Write(write))) => process.write(write.number, &write.data).await,
+        (Target::Process(process), Some(Step::Resize(size))) => process.resize(size).map(done),
+        (Target::Process(process), Some(Step::Signal(signal))) => process.signal(signal).await.map(done),
+        (Target::Connection(socket), Some(Step::Read(read))) => socket.read(read.number).await,
+        (Target::Connection(socket), Some(Step::Write(write))) => socket.write(write.number, &write.data).await,
+        (Target::Connection(_), Some(Step::Resize(_) | Step::Signal(_))) => {
+            Err(io::Error::other("a forwarded connection has no terminal and takes no signals"))
+        }
+        (_, Some(Step::Start(_) | Step::Close(_)) | None) => Ok(ExecTaskResponse::default()),
     }
 }
 

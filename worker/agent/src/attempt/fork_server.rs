@@ -76,9 +76,11 @@ impl ForkServer {
         let id = Bytes::copy_from_slice(&hasher.finalize().as_bytes()[..16]);
         // Reuse needs equal resources: what a process has loaded was sized for one task and counts against the next.
         let Resources { cpu_milli, memory_mib, gpus, .. } = resources;
+        // It needs the same project too, which a retry can change: the process keeps the modules that it has imported.
+        let project = spec.project().map(|project| hex::encode(&project.hash)).unwrap_or_default();
         let group = match &*wanted.group {
             "" => String::new(),
-            group => format!("{cpu_milli} {memory_mib} {gpus} {} {owner}{group}", owner.len()),
+            group => format!("{cpu_milli} {memory_mib} {gpus} {project} {} {owner}{group}", owner.len()),
         };
         Some(Self { folder_id: id.clone(), id, group: group.into(), argv: argv.to_vec(), env, files, user })
     }
@@ -168,7 +170,7 @@ pub fn sweep(state_dir: &Path) -> io::Result<()> {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use proto::v1::{Blob, ForkServer as Wanted};
+    use proto::v1::{Archive, Blob, ForkServer as Wanted};
 
     use super::*;
 
@@ -220,6 +222,12 @@ mod tests {
             assert_eq!(of("me", "a", 1).id, other.id);
         }
         assert!(of("me", "", 1).group.is_empty());
+        let mut shipped = JobSpec { fork_server: Some(Wanted { group: "a".into(), files: Vec::new() }), ..spec(b"1") };
+        let [first, fixed] = ["first", "fixed"].map(|hash| {
+            shipped.archives = vec![Archive { path: ".".into(), hash: hash.into(), ..Archive::default() }];
+            ForkServer::of(&shipped, "me", Resources::default(), &[], Vec::new(), 0).unwrap().group
+        });
+        assert_ne!(first, fixed);
     }
 
     #[test]

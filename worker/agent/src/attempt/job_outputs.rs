@@ -1,16 +1,14 @@
 //! Inputs that are outputs of another job: `job:41/PATH`, `job:41.7/PATH`.
 
 use futures::{StreamExt, TryStreamExt, stream};
-use proto::{
-    inside::{ATTEMPT_HEADER, attempt_text},
-    v1::{Cause, IndexRange, Input, ListOutputsRequest, OutputObject, job_service_client::JobServiceClient},
+use proto::v1::{
+    Cause, GetJobRequest, IndexRange, Input, ListOutputsRequest, OutputObject, job_service_client::JobServiceClient,
 };
-use tonic::metadata::MetadataValue;
 use worker_core::{AttemptError, Key};
 
 use crate::{
     attempt::prepare::staging,
-    session::connection::Coordinators,
+    session::connection::{Coordinators, request_of},
     stage::{ResolvedInput, Stage},
 };
 
@@ -35,13 +33,15 @@ pub async fn resolve(
     inputs: Vec<Input>,
 ) -> Result<Vec<ResolvedInput>, AttemptError> {
     let mut resolved = Vec::with_capacity(inputs.len());
-    for Input { source, path } in inputs {
+    for Input { source, path, .. } in inputs {
         match source.strip_prefix("job:") {
-            None => resolved.push(ResolvedInput { source, path, etag: None }),
+            None => resolved.push(ResolvedInput { source, path, etag: None, job: None }),
             Some(text) => {
                 let wanted = parse(text).ok_or_else(|| missing(&source, "write it as `job:41.7/PATH`"))?;
                 let objects = list((grid, task), stage, &source, &wanted).await?;
-                let found = select(&wanted, &path, objects);
+                let is_whole = wanted.index.is_none() && wanted.path.is_empty();
+                let by_index = is_whole && is_array((grid, task), &source, wanted.job).await?;
+                let found = select(&wanted, &path, objects, by_index);
                 if found.is_empty() {
                     return Err(missing(&source, "the job has published no such output"));
                 }
@@ -71,7 +71,6 @@ async fn list(
     source: &str,
     wanted: &Source<'_>,
 ) -> Result<Vec<OutputObject>, AttemptError> {
-    let name: MetadataValue<_> = attempt_text(&task.into()).parse().expect("digits and dots");
     let mut objects = Vec::new();
     let mut request = ListOutputsRequest {
         job_id: wanted.job,
@@ -81,8 +80,7 @@ async fn list(
     };
     loop {
         let response = grid.call(|channel| {
-            let mut request = tonic::Request::new(request.clone());
-            request.metadata_mut().insert(ATTEMPT_HEADER, name.clone());
+            let request = request_of(task, request.clone());
             async move { JobServiceClient::new(channel).list_outputs(request).await }
         });
         let page = response.await.map_err(|status| status.failure(source))?;
@@ -99,9 +97,17 @@ async fn list(
     }
 }
 
+async fn is_array((grid, task): (&Coordinators, Key), source: &str, job_id: u64) -> Result<bool, AttemptError> {
+    let job = grid.call(|channel| async move {
+        JobServiceClient::new(channel).get_job(request_of(task, GetJobRequest { job_id, last: false })).await
+    });
+    let job = Box::pin(job).await.map_err(|status| status.failure(source))?;
+    Ok(job.spec.map_or(job.task_count > 1, |spec| spec.array.is_some()))
+}
+
 /// The objects that a source means, and where they go: a file to `path` itself; a folder's files below `path`, and
-/// those of several tasks each below the task's index.
-fn select(wanted: &Source<'_>, path: &str, objects: Vec<OutputObject>) -> Vec<ResolvedInput> {
+/// those of several tasks, or with `by_index` of any task, each below the task's index.
+fn select(wanted: &Source<'_>, path: &str, objects: Vec<OutputObject>, by_index: bool) -> Vec<ResolvedInput> {
     let folder = wanted.path.is_empty() || wanted.path.ends_with('/');
     let mut found: Vec<(u64, String, OutputObject)> = Vec::new();
     for object in objects {
@@ -114,7 +120,7 @@ fn select(wanted: &Source<'_>, path: &str, objects: Vec<OutputObject>) -> Vec<Re
             found.push((object.index, below, object));
         }
     }
-    let several = found.iter().any(|(index, ..)| *index != found[0].0);
+    let several = by_index || found.iter().any(|(index, ..)| *index != found[0].0);
     let base = path.trim_end_matches('/');
     let place = |index: u64, below: &str| {
         let mut place = base.to_owned();
@@ -134,6 +140,7 @@ fn select(wanted: &Source<'_>, path: &str, objects: Vec<OutputObject>) -> Vec<Re
             path: place(index, &below),
             etag: (!object.etag.is_empty()).then_some(object.etag),
             source: object.url,
+            job: Some(wanted.job),
         })
         .collect()
 }
@@ -154,7 +161,7 @@ mod tests {
             .to_vec();
         let wanted = parse(source).expect("a source");
         let chosen = objects.into_iter().filter(|object| wanted.index.is_none_or(|index| index == object.index));
-        let found = select(&wanted, path, chosen.collect());
+        let found = select(&wanted, path, chosen.collect(), false);
         let found: Vec<_> = found.iter().map(|input| (input.source.as_str(), input.path.as_str())).collect();
         assert_eq!(found, expected, "{source} to {path}");
     }

@@ -196,7 +196,7 @@ impl Plan {
         let task = values.task;
         let Resources { cpu_milli, memory_mib, gpus, .. } = task.resources;
         let own = self.environment.iter().map(expand).collect::<Result<Vec<Bytes>, GrantError>>()?;
-        let mut env = Vec::with_capacity(self.inherited.len() + own.len() + 15);
+        let mut env = Vec::with_capacity(self.inherited.len() + own.len() + 16);
         env.extend(self.inherited.iter().cloned());
         env.extend(room.map(TaskUser::environment).unwrap_or_default());
         let shared = if self.spec().fork_server.is_some() { [&env[..], &own].concat() } else { Vec::new() };
@@ -208,6 +208,8 @@ impl Plan {
             entry("MILLGRID_MEMORY_MIB", memory_mib.to_string().as_bytes()),
             entry("MILLGRID_GPUS", gpus.to_string().as_bytes()),
             entry("OMP_NUM_THREADS", (cpu_milli / 1000).max(1).to_string().as_bytes()),
+            // Python buffers what it prints to a pipe, and loses that when it is stopped.
+            Bytes::from_static(b"PYTHONUNBUFFERED=1"),
             entry("MILLGRID_TASK_INDEX", task.index.to_string().as_bytes()),
             entry("MILLGRID_ATTEMPT", task.key.attempt.to_string().as_bytes()),
             entry("MILLGRID_SCRATCH", scratch.as_os_str().as_bytes()),
@@ -239,6 +241,7 @@ impl Plan {
                 // Often node 0 alone writes a result.
                 optional: output.optional || self.is_later_node(values.task.key),
                 stream: output.stream,
+                to_grid: output.to_grid,
             })
         };
         self.spec().outputs.iter().map(expand).collect()
@@ -278,8 +281,9 @@ impl Plan {
 
     /// The job's inputs with this task's values.
     pub fn inputs(&self, values: &Values<'_>) -> Result<Vec<Input>, GrantError> {
-        let expand =
-            |input: &Input| Ok(Input { source: values.expand(&input.source)?, path: values.expand(&input.path)? });
+        let expand = |input: &Input| {
+            Ok(Input { source: values.expand(&input.source)?, path: values.expand(&input.path)?, jobs_back: 0 })
+        };
         self.spec().inputs.iter().map(expand).collect()
     }
 

@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use proto::{
     archives::PROJECT_PATH,
-    v1::{Cause, Output},
+    v1::{Cause, Output, ResultQuota},
 };
 use rustix::fs::{AtFlags, unlinkat};
 use worker_core::{AttemptError, Key, Task};
@@ -62,6 +62,8 @@ pub struct Ready {
     pub reuse_key: Bytes,
     /// For a job with `reuse`: why the task runs.
     pub not_reused: String,
+    /// The owner's quota before the start, if the attempt's end needs it.
+    pub quota: Option<ResultQuota>,
 }
 
 impl From<GrantError> for AttemptError {
@@ -127,6 +129,7 @@ pub fn make(task: &Task, plan: &Plan, places: &AttemptPaths, sweeper: &Sweeper) 
         former: plan.former_prefixes(task)?,
         reuse_key: Bytes::new(),
         not_reused: String::new(),
+        quota: None,
     })
 }
 
@@ -184,7 +187,7 @@ pub async fn fetch(
 }
 
 /// Removes the project's own file or link at a path, if there is one. What can't be removed fails the write that follows.
-fn make_way(work: &Path, path: &str) {
+pub fn make_way(work: &Path, path: &str) {
     let path = work.join(path);
     if let Some((Ok(parent), name)) = path.parent().map(files::directory).zip(path.file_name()) {
         let _ = unlinkat(parent, name, AtFlags::empty());
@@ -202,7 +205,7 @@ pub async fn environment(
     ready: &mut Ready,
 ) -> Result<(), AttemptError> {
     let (spec, image) = (plan.spec(), ready.image.as_deref());
-    let Some(wanted) = &spec.python_environment else { return Ok(()) };
+    let Some(wanted) = &crate::environment::wanted(spec) else { return Ok(()) };
     let request = Request { task, spec, wanted, places, image, stage, blobs };
     ready.environment = Some(Box::pin(environments.provide(request, &mut ready.launch)).await?);
     Ok(())

@@ -174,6 +174,15 @@ pub struct AttemptMemo {
     /// Whether the attempt is an [idle node](crate::node::Node::is_idle), which has no time limit of its own.
     #[prost(bool, tag = "601")]
     pub is_idle: bool,
+    /// The owner of a job with outputs; empty for other jobs, and in the memo of an older agent.
+    #[prost(string, tag = "8")]
+    pub owner: String,
+    /// The [file time](crate::files::now_ns) of the start. Files that last changed before it were staged.
+    #[prost(int64, tag = "9")]
+    pub start_ns: i64,
+    /// See [`crate::attempt::prepare::Ready::quota`].
+    #[prost(message, optional, tag = "10")]
+    pub quota: Option<v1::ResultQuota>,
 }
 
 impl AttemptMemo {

@@ -5,6 +5,7 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
+use futures::FutureExt;
 use prost::Message;
 use proto::v1::{self, Cause, Manifest};
 use worker_core::{AttemptError, End, Exit, Input, Key, PublishFailure, Task};
@@ -14,11 +15,14 @@ use super::{Agent, Event};
 use crate::{
     attempt::{
         cleanup::{STDERR, STDOUT, WORK},
+        destinations::Destinations,
+        launch::Plan,
         prepare::{self, AttemptPaths, Ready},
         record::{AttemptMemo, Logs, Record},
         reuse::Lookup,
         secrets::SecretSources,
     },
+    files,
     image::ImageRequest,
     isolation::{
         fixed_path, sandbox,
@@ -39,7 +43,7 @@ impl Agent {
         let plan = self.launcher.plan(&task.job);
         let directory = self.spools.directory(key);
         // A fork server and a Python environment both serve many tasks, which therefore need the same user.
-        // The Python package sets the variable for an `Env`, which the first task builds in that user's home.
+        // The Python package sets the variable for an `Env`.
         let has_environment = plan.spec().python_environment.is_some() || plan.spec().env.contains_key("MILLGRID_ENV");
         let is_shared = plan.spec().fork_server.is_some() || has_environment;
         let room = self.users.as_mut().map(|users| users.room(&task.job.owner, is_shared, &directory)).transpose();
@@ -49,7 +53,8 @@ impl Agent {
             AttemptMemo { checkpoint: plan.spec().checkpoint.clone(), requeue_exit: plan.spec().requeue_exit, ..memo };
         let memo = AttemptMemo { answers: plan.spec().answers, streams_alone: plan.streams_alone(), ..memo };
         let memo = AttemptMemo { current_staging: plan.spec().current_staging, nodes: plan.spec().nodes, ..memo };
-        self.records.insert(key, Record::new(directory.clone(), memo));
+        let owner = if plan.spec().outputs.is_empty() { String::new() } else { task.job.owner.clone() };
+        self.records.insert(key, Record::new(directory.clone(), AttemptMemo { owner, ..memo }));
         self.spools.open(key);
         let room = match room {
             Ok(room) => room,
@@ -61,10 +66,14 @@ impl Agent {
         let (scratch, grounds) = (self.config.scratch.join(key.to_string()), self.grounds.clone());
         let places = AttemptPaths { directory, scratch, grounds, room };
         let made = prepare::make(&task, &plan, &places, &self.sweeper);
-        if made.is_err() || prepare::is_plain(&plan) {
-            self.at_once.push_back(Event::Prepared(key, made));
-            return;
+        if made.is_err() || (prepare::is_plain(&plan) && !Destinations::are_checked(&plan)) {
+            return self.at_once.push_back(Event::Prepared(key, made));
         }
+        if prepare::is_plain(&plan) {
+            let checked = self.after_check(task, plan, std::future::ready(Event::Prepared(key, made)));
+            return self.work_on(key, "checks its outputs' destinations", checked, true);
+        }
+        let (checked_task, checked_plan) = (Arc::clone(&task), Arc::clone(&plan));
         let (stage, blobs, grid) = (self.stage.clone(), self.blobs.clone(), Arc::clone(&self.grid));
         let (state_dir, vault) = (self.config.state_dir.clone(), SecretSources::new(&self.config));
         let image = ImageRequest::of(&self.images, &task, &places, &stage, &grid).map(Arc::new);
@@ -103,6 +112,10 @@ impl Agent {
                 Ok(ready)
             };
             let ready = ready.await;
+            if plan.spec().outputs.iter().any(|output| !output.optional) {
+                // If an output matches nothing, the files that the task wrote are told from staged ones by their time.
+                files::next_tick().await;
+            }
             if ready.is_ok()
                 && let Some(cached) = stage.large_inputs(&task, &plan, places.directory.join(WORK)).await
             {
@@ -111,9 +124,31 @@ impl Agent {
             Event::Prepared(key, ready)
         };
         let activity = if has_image { "fetches its image and inputs" } else { "fetches its inputs" };
-        match lookup {
-            Some(lookup) => self.work_on(key, activity, lookup.or_prepare(Box::pin(fetch)), false),
-            None => self.work_on(key, activity, fetch, quick),
+        let (preparation, quick) = match lookup {
+            Some(lookup) => (lookup.or_prepare(Box::pin(fetch)).boxed(), false),
+            None => (fetch.boxed(), quick),
+        };
+        self.work_on(key, activity, self.after_check(checked_task, checked_plan, preparation), quick);
+    }
+
+    /// Runs `preparation`, unless the task's outputs would be refused.
+    fn after_check<F: Future<Output = Event>>(
+        &self,
+        task: Arc<Task>,
+        plan: Arc<Plan>,
+        preparation: F,
+    ) -> impl Future<Output = Event> + use<F> {
+        let check = Destinations::are_checked(&plan).then(|| (Arc::clone(&self.destinations), self.grounds.clone()));
+        async move {
+            let Some((destinations, grounds)) = check else { return preparation.await };
+            let quota = match destinations.check(&task, &plan, &grounds).await {
+                Ok(quota) => quota,
+                Err(failure) => return Event::Prepared(task.key, Err(failure)),
+            };
+            match preparation.await {
+                Event::Prepared(key, Ok(ready)) => Event::Prepared(key, Ok(Ready { quota, ..ready })),
+                other => other,
+            }
         }
     }
 
@@ -157,13 +192,14 @@ impl Agent {
     }
 
     pub(super) fn keep_ready(&mut self, key: Key, result: Result<Ready, AttemptError>) -> Result<(), AttemptError> {
-        let Ready { launch, image, environment, place, outputs, former, reuse_key, not_reused } = result?;
+        let Ready { launch, image, environment, place, outputs, former, reuse_key, not_reused, quota } = result?;
         if image.is_some() && !self.keeper_knows_images {
             let why = std::io::Error::other("its keeper is of an earlier release; drain the worker and restart both");
             return Err(prepare::system("run an image", &why));
         }
         if let Some(record) = self.records.get_mut(&key) {
             record.working = None;
+            record.memo.quota = quota;
             (record.memo.outputs, record.memo.former) = (outputs, former);
             (record.memo.reuse_key, record.memo.not_reused) = (reuse_key, not_reused);
             record.scratch = launch.resources.scratch_gib > 0;
@@ -213,6 +249,7 @@ impl Agent {
         let known = launch.fork_server.as_ref().is_none_or(|server| !self.servers_told.insert(server.id.clone()));
         let definition = launch.fork_server.as_ref().filter(|_| !known);
         let definition = definition.map(|server| server.definition(&self.config.state_dir, room.clone()));
+        record.memo.start_ns = files::now_ns();
         let path = |name| record.directory.join(name).to_string_lossy().into_owned();
         let spawn = protocol::Spawn {
             key: Some(keeper::key(task.key)),
@@ -272,9 +309,10 @@ impl Agent {
         let (reuse_key, not_reused) = (record.memo.reuse_key.clone(), record.memo.not_reused.clone());
         let moved = record.memo.has_fixed_path.then(|| record.directory.clone());
         let node_start = record.memo.is_later_node(key).then(|| StartTime::of(&record.directory)).flatten();
+        let quota_bytes = record.memo.quota.map(|quota| quota.limit_bytes);
         let quick = outputs.len() <= QUICK_FILES;
         let upload = async move {
-            let mut earlier = EarlierUploads { former, node_start, ..EarlierUploads::default() };
+            let mut earlier = EarlierUploads { former, node_start, quota_bytes, ..EarlierUploads::default() };
             if let Some(streamer) = streamer {
                 earlier.streamed = streamer.finish().await;
             }
@@ -318,6 +356,10 @@ impl Agent {
     }
 
     pub(super) fn discard(&mut self, key: Key, logs: bool) {
+        if let Some(deferred) = self.failed_nodes.get_mut(&key) {
+            *deferred = Some(logs);
+            return;
+        }
         let Some(record) = self.records.remove(&key) else { return };
         if let Some(working) = record.working {
             working.abort();

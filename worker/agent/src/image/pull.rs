@@ -64,12 +64,12 @@ impl<'a> Pull<'a> {
         Self { images, source, connections, reference, owner, user, credentials, bytes: Arc::default() }
     }
 
-    /// Asks the source once for each job, which also checks the job's credentials. While the source is down, its last answer
-    /// holds. A registry is not asked again for a digest that it has served with the same access.
-    pub async fn resolve(&self, job: u64) -> Result<Arc<Resolved>, ImageError> {
+    /// Asks the source once for each revision of a job, which also checks the job's credentials. While the source is down, its
+    /// last answer holds. A registry is not asked again for a digest that it has served with the same access.
+    pub async fn resolve(&self, job: u64, revision: u32) -> Result<Arc<Resolved>, ImageError> {
         let (known, latest) = (&self.images.resolved, self.answer_name(self.reference.digest));
         let is_final = self.reference.digest.is_some() && matches!(self.source, Source::Registry(_));
-        let current = if is_final { latest.clone() } else { format!("{latest}-{job}") };
+        let current = if is_final { latest.clone() } else { format!("{latest}-{job}-{revision}") };
         if let Some(image) = known.find(&current) {
             return Ok(image);
         }
@@ -246,7 +246,7 @@ mod tests {
         let held: Vec<_> = other_attempts.iter().filter_map(|attempt| attempt.acquire().now_or_never()).collect();
 
         let digest = Digest([1; 32]);
-        let mut manifest = pin!(eve.resolve(1));
+        let mut manifest = pin!(eve.resolve(1, 0));
         let mut layer = pin!(eve.layer(digest, 1));
         assert!(manifest.as_mut().now_or_never().is_none() && layer.as_mut().now_or_never().is_none());
         assert!(ann.layer(digest, 1).now_or_never().is_some());

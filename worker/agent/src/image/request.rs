@@ -129,7 +129,7 @@ impl ImageRequest {
         };
         let owner = &task.job.owner;
         let pull = Pull::new(images, source, stage.allowance(owner), reference, owner, self.user(), credentials);
-        let image = Arc::clone(self.resolved.get_or_try_init(|| pull.resolve(task.key.job)).await?);
+        let image = Arc::clone(self.resolved.get_or_try_init(|| pull.resolve(task.key.job, task.job.revision)).await?);
         Ok((pull, image))
     }
 

@@ -230,6 +230,14 @@ impl Coordinators {
     }
 }
 
+/// A request in the name of an attempt, which has the rights of its job's submitter.
+pub fn request_of<T>(attempt: worker_core::Key, message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    let name = proto::inside::attempt_text(&attempt.into()).parse().expect("digits and dots");
+    request.metadata_mut().insert(proto::inside::ATTEMPT_HEADER, name);
+    request
+}
+
 fn passing(status: &tonic::Status) -> bool {
     use tonic::Code;
     matches!(

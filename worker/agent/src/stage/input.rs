@@ -41,10 +41,10 @@ impl Stage {
             return Ok(vec![InputRequest::new(Source::Web(input.source), input.path)?]);
         }
         let url = ObjectUrl::parse(&input.source)?;
-        url.check_free(grid_prefix)?;
-        self.check_folder(Use::Read, &url)?;
+        let job = input.job.filter(|_| !input.source.ends_with('/'));
+        let stage = self.for_object(Use::Read, &url, job, grid_prefix)?;
         if !input.source.ends_with('/') {
-            return Ok(vec![InputRequest::new(Source::Object(url, input.etag), input.path)?]);
+            return Ok(vec![InputRequest::new(Source::Object(url, input.etag, stage), input.path)?]);
         }
         let mut found = Vec::new();
         for (object, head) in self.list_with_heads(&input.source).await? {
@@ -66,7 +66,7 @@ impl Stage {
         let InputRequest { source, path } = wanted;
         let url = source.name();
         let (claim, cached) = match source {
-            Source::Object(object, etag) => self.fetch(&object, etag.as_deref()).await?,
+            Source::Object(ref object, ref etag, ref stage) => stage.fetch(object, etag.as_deref()).await?,
             Source::Listed(object, head) => self.fetch_listed(&object, None, head).await?,
             Source::Web(source) => self.fetch_from_web(&source, downloads).await?,
         };
@@ -94,8 +94,8 @@ struct InputRequest {
 }
 
 enum Source {
-    /// An S3 object, with its ETag if the version is pinned.
-    Object(ObjectUrl, Option<String>),
+    /// An S3 object, with its ETag if the version is pinned, and the stage that may read it.
+    Object(ObjectUrl, Option<String>, Stage),
     /// An object found below a prefix.
     Listed(ObjectUrl, Option<Head>),
     Web(String),
@@ -104,8 +104,8 @@ enum Source {
 impl Source {
     fn name(&self) -> String {
         match self {
-            Self::Object(object, _) | Self::Listed(object, _) => object.to_string(),
-            Self::Web(source) => web::name(source).to_owned(),
+            Self::Object(object, ..) | Self::Listed(object, _) => object.to_string(),
+            Self::Web(source) => web::name(source),
         }
     }
 }

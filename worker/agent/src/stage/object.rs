@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-use super::StageFailure;
+use proto::{folders::Use, v1::Folders};
+
+use super::{StageFailure, web};
 
 /// A bucket and a key, or a prefix of keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,8 +20,17 @@ impl ObjectUrl {
             .strip_prefix("s3://")
             .and_then(|rest| rest.split_once('/'))
             .filter(|(bucket, _)| !bucket.is_empty())
-            .ok_or_else(|| StageFailure::permanent(url, "not an address of the form s3://BUCKET/KEY"))?;
+            .ok_or_else(|| StageFailure::permanent(&web::name(url), "not an address of the form s3://BUCKET/KEY"))?;
         Ok(ObjectUrl { bucket: bucket.into(), key: key.into() })
+    }
+
+    /// Whether the object is among this job's results in the grid's place. The cluster's id isn't compared, because a job
+    /// keeps its place when a restore changes that.
+    pub fn is_result_of(&self, job: u64, grid_prefix: &str) -> bool {
+        let (url, area) = (self.to_string(), format!("{grid_prefix}{}", proto::results::PUBLISHED));
+        let found = url.strip_prefix(&area).and_then(|rest| rest.split('/').nth(2));
+        found == Some(&job.to_string())
+            && Folders { limited: true, write: vec![area], ..Folders::default() }.allow(Use::Write, &url)
     }
 
     /// Refuses the grid's own objects: the logs and results of others.

@@ -1,12 +1,14 @@
 //! Uploads a task's outputs without making them visible yet.
 
-use std::{path::Path, time::Duration};
+use std::{collections::HashMap, path::Path, time::Duration};
 
 use futures::{StreamExt, stream};
 use proto::{folders::Use, v1};
 
 use super::{
-    MAX_REQUESTS, MAX_TRANSFERS, ResolvedOutput, Stage, StageFailure, UploadLabels, object::ObjectUrl, select,
+    MAX_REQUESTS, MAX_TRANSFERS, ResolvedOutput, Stage, StageFailure, UploadLabels,
+    object::ObjectUrl,
+    select::{self, Selected},
     streaming::Streamed,
 };
 use crate::{isolation::task_user::Rights, node::StartTime, stage::progress};
@@ -25,6 +27,8 @@ pub struct EarlierUploads {
     /// For a node other than node 0: its start. Files that were staged before it are left out, since they could replace what
     /// node 0 has made of them.
     pub node_start: Option<StartTime>,
+    /// The owner's quota in the grid's place. Outputs that exceed it on their own are refused.
+    pub quota_bytes: Option<u64>,
 }
 
 impl Stage {
@@ -35,7 +39,7 @@ impl Stage {
         directory: &Path,
         user: u32,
         outputs: &[ResolvedOutput],
-        EarlierUploads { former, mut streamed, node_start }: EarlierUploads,
+        EarlierUploads { former, mut streamed, node_start, quota_bytes }: EarlierUploads,
         labels: &UploadLabels,
         grid_prefix: &str,
     ) -> Result<v1::Manifest, StageFailure> {
@@ -54,17 +58,22 @@ impl Stage {
             Ok::<_, StageFailure>(selected)
         });
         let selected = selected.await.map_err(|stopped| StageFailure::transient("outputs", stopped))??;
-        selected.iter().try_for_each(|file| file.object.check_free(grid_prefix))?;
-        selected.iter().try_for_each(|file| self.check_folder(Use::Write, &file.object))?;
+        let stage_of = |file: &Selected| {
+            self.for_object(Use::Write, &file.object, file.to_grid.then_some(labels.job), grid_prefix)
+        };
+        let stages = selected.iter().map(stage_of).collect::<Result<Vec<Stage>, _>>()?;
+        if let Some(quota_bytes) = quota_bytes {
+            check_size(selected.iter().filter(|file| file.object.is_result_of(labels.job, grid_prefix)), quota_bytes)?;
+        }
 
         if !former.is_empty() {
-            self.abort_former(&selected, outputs, &former, &streamed.upload_ids()).await;
+            self.abort_former(&selected, outputs, &former, &streamed.upload_ids(), labels.job, grid_prefix).await;
         }
         selected.iter().for_each(|file| progress::expect(file.size));
-        let mut uploads = stream::iter(selected)
-            .map(move |file| {
+        let mut uploads = stream::iter(selected.into_iter().zip(stages))
+            .map(move |(file, stage)| {
                 let begun = streamed.take(&file);
-                async move { self.upload(directory, user, &file, labels, begun).await }
+                async move { stage.upload(directory, user, &file, labels, begun).await }
             })
             .buffered(MAX_REQUESTS);
         let mut entries = Vec::new();
@@ -86,17 +95,50 @@ impl Stage {
             }
         };
         if stored.is_err() {
-            let stage = self.clone();
-            let aborts = tokio::spawn(async move {
-                stream::iter(entries).for_each_concurrent(MAX_TRANSFERS, |entry| stage.take_back(entry)).await;
-            });
+            let (stage, job, grid_prefix) = (self.clone(), labels.job, grid_prefix.to_owned());
+            let aborts = tokio::spawn(async move { stage.take_back(entries, job, &grid_prefix).await });
             let _ = tokio::time::timeout(ABORT_TIMEOUT, aborts).await;
         }
         stored
     }
 
-    async fn take_back(&self, entry: v1::ManifestEntry) {
-        let object = ObjectUrl { bucket: entry.bucket, key: entry.key };
-        self.abort(&object, &entry.upload_id).await;
+    /// Aborts the uploads of a job's task.
+    pub(super) async fn take_back(&self, entries: Vec<v1::ManifestEntry>, job: u64, grid_prefix: &str) {
+        let abort = |entry: v1::ManifestEntry| async move {
+            let object = ObjectUrl { bucket: entry.bucket, key: entry.key };
+            if let Ok(stage) = self.for_object(Use::Write, &object, Some(job), grid_prefix) {
+                stage.abort(&object, &entry.upload_id).await;
+            }
+        };
+        stream::iter(entries).for_each_concurrent(MAX_TRANSFERS, abort).await;
     }
+
+    /// Begins and aborts an upload at an output's destination. The key is made from the glob, since a policy may allow only
+    /// certain names.
+    pub async fn probe(&self, output: &ResolvedOutput, job: u64, grid_prefix: &str) -> Result<(), StageFailure> {
+        let glob = output.parse_glob()?;
+        let mut path = worker_core::outputs::parts(&output.glob).unwrap_or_default().join("/").replace('\\', "");
+        if output.glob.ends_with('/') {
+            path.push_str("/*");
+        }
+        // A choice can be longer than any name that it matches.
+        if let Some(choice) = path.find('{') {
+            path.replace_range(choice.., "*");
+        }
+        let object = output.object(&glob, &path)?;
+        let stage = self.for_object(Use::Write, &object, output.to_grid.then_some(job), grid_prefix)?;
+        let upload_id = stage.begin_upload(&object, HashMap::new()).await?.keep();
+        stage.abort(&object, &upload_id).await;
+        Ok(())
+    }
+}
+
+fn check_size<'a>(results: impl Iterator<Item = &'a Selected>, quota_bytes: u64) -> Result<(), StageFailure> {
+    let bytes = results.map(|file| file.size).fold(0, u64::saturating_add);
+    if bytes <= quota_bytes {
+        return Ok(());
+    }
+    let (mib, quota_mib) = (bytes.div_ceil(1 << 20), quota_bytes >> 20);
+    let what = format!("{mib} MiB exceed the quota of {quota_mib} MiB; use `--out GLOB=s3://BUCKET/PREFIX/`");
+    Err(StageFailure::permanent("outputs", what))
 }

@@ -15,13 +15,15 @@ use aws_sdk_s3::{
 use millgrid_aws::buckets::Buckets;
 use proto::{
     folders::Use,
-    inside::{ATTEMPT_HEADER, attempt_text},
     v1::{Folders, GetFoldersRequest, identity_service_client::IdentityServiceClient},
 };
 use worker_core::Key;
 
 use super::{Stage, StageFailure, object::ObjectUrl};
-use crate::session::{connection::Coordinators, session_record::SessionRecord};
+use crate::session::{
+    connection::{Coordinators, request_of},
+    session_record::SessionRecord,
+};
 
 /// An answer is used for all tasks of its job for so long. Its credentials live for half an hour at least.
 const REUSE: Duration = Duration::from_secs(60);
@@ -75,6 +77,22 @@ impl Stage {
         Stage { owner: Some(Arc::new(owner)), ..self.clone() }
     }
 
+    /// The stage with which a task may use an object. The results of the job `results_of` in the grid's place are reached
+    /// with the worker's credentials; any other object of the grid's, or outside the owner's folders, is refused.
+    pub(super) fn for_object(
+        &self,
+        wanted: Use,
+        object: &ObjectUrl,
+        results_of: Option<u64>,
+        grid_prefix: &str,
+    ) -> Result<Stage, StageFailure> {
+        if results_of.is_some_and(|job| object.is_result_of(job, grid_prefix)) {
+            return Ok(self.as_worker());
+        }
+        object.check_free(grid_prefix)?;
+        self.check_folder(wanted, object).map(|()| self.clone())
+    }
+
     /// Refuses an object outside the owner's folders.
     pub(super) fn check_folder(&self, wanted: Use, object: &ObjectUrl) -> Result<(), StageFailure> {
         let Some(owner) = &self.owner else { return Ok(()) };
@@ -106,9 +124,7 @@ impl Source {
             return Ok(Arc::clone(folders));
         }
         let answer = self.grid.call(|channel| {
-            let mut request = tonic::Request::new(GetFoldersRequest { credentials: true, queue: String::new() });
-            let attempt = attempt_text(&self.attempt.into()).parse().expect("digits and dots");
-            request.metadata_mut().insert(ATTEMPT_HEADER, attempt);
+            let request = request_of(self.attempt, GetFoldersRequest { credentials: true, queue: String::new() });
             async move { IdentityServiceClient::new(channel).get_folders(request).await }
         });
         let folders = Arc::new(answer.await.map_err(|refused| {

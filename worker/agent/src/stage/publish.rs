@@ -56,14 +56,14 @@ impl Stage {
         // Another attempt writes another manifest.
         let entries = self.load_manifest(manifest, grid_prefix).await;
         let entries = entries.map_err(|failure| StageFailure { retryable: true, ..failure })?;
-        for entry in &entries {
+        let stage_of = |entry: &v1::ManifestEntry| {
             let object = ObjectUrl { bucket: entry.bucket.clone(), key: entry.key.clone() };
-            object.check_free(grid_prefix)?;
-            self.check_folder(Use::Write, &object)?;
-        }
+            self.for_object(Use::Write, &object, Some(labels.job), grid_prefix)
+        };
+        let stages = entries.iter().map(stage_of).collect::<Result<Vec<Stage>, _>>()?;
         let recorded = (!manifest.reuse_key.is_empty()).then(|| entries.clone());
-        let etags: Result<Vec<String>, StageFailure> = stream::iter(entries)
-            .map(|entry| async move { self.complete(&entry, labels).await })
+        let etags: Result<Vec<String>, StageFailure> = stream::iter(entries.into_iter().zip(stages))
+            .map(|(entry, stage)| async move { stage.complete(&entry, labels).await })
             .buffered(MAX_REQUESTS)
             .try_collect()
             .await;

@@ -64,7 +64,7 @@ impl Stage {
                     if !object.key.ends_with('/') && object.check_free(grid_prefix).is_ok() {
                         let source = object.to_string();
                         let path = format!("{}/{}", input.path, source.strip_prefix(&input.source).unwrap_or(&source));
-                        objects.push(ResolvedInput { source, path, etag: None });
+                        objects.push(ResolvedInput { source, path, etag: None, job: None });
                     }
                 }
             } else {
@@ -78,13 +78,13 @@ impl Stage {
     }
 
     async fn version(&self, input: ResolvedInput, grid_prefix: &str) -> Result<InputVersion, StageFailure> {
-        let ResolvedInput { source, path, etag: pinned } = input;
+        let ResolvedInput { source, path, etag: pinned, job } = input;
         if source.starts_with(proto::web::SCHEME) {
             return Ok(InputVersion { path, source, ..InputVersion::default() });
         }
         let object = ObjectUrl::parse(&source)?;
-        object.check_free(grid_prefix)?;
-        let (etag, head) = self.inspect(&object, pinned.as_deref()).await?;
+        let stage = self.for_object(Use::Read, &object, job, grid_prefix)?;
+        let (etag, head) = stage.inspect(&object, pinned.as_deref()).await?;
         let source = if pinned.is_some() { String::new() } else { source };
         let executable = is_executable(head.metadata());
         Ok(InputVersion { path, source, etag, executable, written: (head.last_modified, head.version_id) })
@@ -148,17 +148,20 @@ impl Stage {
         labels: &UploadLabels,
         grid_prefix: &str,
     ) -> Result<Manifest, StageFailure> {
-        let targets = targets(&record.objects, outputs, grid_prefix)?;
-        let checks = stream::iter(targets).map(|(entry, target)| async move {
-            let (etag, head) = self.inspect_recorded(&entry).await?;
-            Ok::<_, StageFailure>((entry, etag, is_executable(head.metadata()), target))
+        let targets = targets(&record.objects, outputs)?;
+        let checks = stream::iter(targets).map(|(entry, target, to_grid)| async move {
+            // A record's key covers the owner, so the recorded job is this owner's.
+            let reader = self.for_object(Use::Read, &address(&entry), Some(record.job), grid_prefix)?;
+            let writer = self.for_object(Use::Write, &target, to_grid.then_some(labels.job), grid_prefix)?;
+            let (etag, head) = reader.inspect_recorded(&entry).await?;
+            Ok::<_, StageFailure>((entry, etag, is_executable(head.metadata()), target, writer))
         });
         let checked: Vec<_> = checks.buffered(MAX_REQUESTS).try_collect().await?;
-        let copies = stream::iter(checked).map(|(entry, etag, executable, target)| async move {
+        let copies = stream::iter(checked).map(|(entry, etag, executable, target, writer)| async move {
             if address(&entry) == target {
                 return Ok(ManifestEntry { upload_id: String::new(), ..entry });
             }
-            self.upload_copy(Original { entry: &entry, etag: &etag, version: None, executable }, target, labels).await
+            writer.upload_copy(Original { entry: &entry, etag: &etag, version: None, executable }, target, labels).await
         });
         let mut entries = Vec::new();
         let copied = copies.buffered(MAX_REQUESTS).map_ok(|entry| entries.push(entry)).try_collect().await;
@@ -170,8 +173,7 @@ impl Stage {
         };
         if stored.is_err() {
             entries.retain(|entry| !entry.upload_id.is_empty());
-            let abort = |entry: ManifestEntry| async move { self.abort(&address(&entry), &entry.upload_id).await };
-            stream::iter(entries).for_each_concurrent(MAX_REQUESTS, abort).await;
+            self.take_back(entries, labels.job, grid_prefix).await;
         }
         stored
     }
@@ -221,23 +223,19 @@ impl Stage {
     }
 }
 
-/// Each recorded object with the place that `outputs` give its file.
+/// Each recorded object with the place that `outputs` give its file, and whether the grid has chosen that place.
 fn targets(
     objects: &[ManifestEntry],
     outputs: &[ResolvedOutput],
-    grid_prefix: &str,
-) -> Result<Vec<(ManifestEntry, ObjectUrl)>, StageFailure> {
+) -> Result<Vec<(ManifestEntry, ObjectUrl, bool)>, StageFailure> {
     let files: BTreeMap<&str, &ManifestEntry> = objects.iter().map(|entry| (entry.path.as_str(), entry)).collect();
     let mut targets = BTreeMap::new();
     for output in outputs {
         let glob = output.parse_glob()?;
         for (path, entry) in files.iter().filter(|(path, _)| glob.names(Path::new(path))) {
-            let mut target = ObjectUrl::parse(&output.prefix)?;
-            target.key.push_str(path.strip_prefix(glob.folder()).unwrap_or(path));
-            target.check_free(grid_prefix)?;
-            address(entry).check_free(grid_prefix)?;
-            let other = targets.insert(target.to_string(), ((*entry).clone(), target));
-            if other.is_some_and(|(other, _)| other.path != *path) || targets.len() > objects.len() {
+            let target = output.object(&glob, path)?;
+            let other = targets.insert(target.to_string(), ((*entry).clone(), target, output.to_grid));
+            if other.is_some_and(|(other, ..)| other.path != *path) || targets.len() > objects.len() {
                 return Err(StageFailure::permanent(path, "has no key of its own among the outputs"));
             }
         }

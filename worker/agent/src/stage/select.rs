@@ -18,7 +18,7 @@ use super::{ResolvedOutput, StageFailure, object::ObjectUrl, place};
 /// The most files that one attempt may leave; more are refused.
 const MAX_FILES: usize = 100_000;
 /// S3's limit on a key, in bytes of UTF-8.
-const MAX_KEY_BYTES: usize = 1_024;
+pub(super) const MAX_KEY_BYTES: usize = 1_024;
 
 /// A file that is to become an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,6 +30,8 @@ pub(super) struct Selected {
     pub size: u64,
     /// Whether the object is to be marked as executable.
     pub executable: bool,
+    /// See [`ResolvedOutput::to_grid`].
+    pub to_grid: bool,
 }
 
 /// Whether it is clear without a walk that there are no outputs, and that this is fine.
@@ -73,20 +75,19 @@ pub(super) fn select(directory: &Path, outputs: &[ResolvedOutput]) -> Result<Vec
 }
 
 /// Whether XML 1.0 allows a character (section 2.2 of the standard).
-fn is_xml(character: char) -> bool {
+pub(super) fn is_xml(character: char) -> bool {
     matches!(character, '\t' | '\n' | '\r' | ' '..='\u{fffd}' | '\u{10000}'..)
 }
 
 struct Pattern<'a> {
     output: &'a ResolvedOutput,
-    prefix: ObjectUrl,
     glob: Glob,
 }
 
 impl Pattern<'_> {
     fn parse(output: &ResolvedOutput) -> Result<Pattern<'_>, StageFailure> {
         let glob = output.parse_glob()?;
-        Ok(Pattern { output, prefix: ObjectUrl::parse(&output.prefix)?, glob })
+        Ok(Pattern { output, glob })
     }
 
     fn matches(&self, directory: &Path) -> Result<Vec<Selected>, StageFailure> {
@@ -144,9 +145,7 @@ impl Pattern<'_> {
             let what = format!("the name of {} is not UTF-8", path.display());
             return Err(StageFailure::permanent(&self.output.glob, what));
         };
-        let below = path.strip_prefix(self.glob.folder()).unwrap_or(path);
-        let ObjectUrl { bucket, key } = &self.prefix;
-        let object = ObjectUrl { bucket: bucket.clone(), key: format!("{key}{below}") };
+        let object = self.output.object(&self.glob, path)?;
         if let Some(character) = object.key.chars().find(|character| !is_xml(*character)) {
             let what = format!("a key can't contain {character:?}, because S3 answers in XML; rename {path:?}");
             return Err(StageFailure::permanent("outputs", what));
@@ -165,6 +164,7 @@ impl Pattern<'_> {
             object,
             size,
             executable: self.output.current_staging && mode & 0o100 != 0,
+            to_grid: self.output.to_grid,
         })
     }
 
@@ -215,7 +215,13 @@ mod tests {
     use super::*;
 
     fn output(glob: &str, prefix: &str) -> ResolvedOutput {
-        ResolvedOutput { glob: glob.into(), prefix: prefix.into(), optional: false, current_staging: true }
+        ResolvedOutput {
+            glob: glob.into(),
+            prefix: prefix.into(),
+            optional: false,
+            current_staging: true,
+            to_grid: false,
+        }
     }
 
     fn directory() -> tempfile::TempDir {

@@ -33,12 +33,17 @@ impl Stage {
         outputs: &[ResolvedOutput],
         former: &[String],
         own: &BTreeSet<String>,
+        job: u64,
+        grid_prefix: &str,
     ) {
         let aborted = async {
             for (output, former) in outputs.iter().zip(former).filter(|(_, former)| !former.is_empty()) {
                 let keys = keys(selected, output, former);
-                if !keys.is_empty() {
-                    self.abort_left(former, |key: &str, id: &str| keys.contains(key) && !own.contains(id)).await;
+                if !keys.is_empty()
+                    && let Ok(prefix) = ObjectUrl::parse(former)
+                    && let Ok(stage) = self.for_object(Use::Write, &prefix, output.to_grid.then_some(job), grid_prefix)
+                {
+                    stage.abort_left(former, |key: &str, id: &str| keys.contains(key) && !own.contains(id)).await;
                 }
             }
         };

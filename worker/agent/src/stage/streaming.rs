@@ -15,6 +15,7 @@ use std::{
 };
 
 use futures::{StreamExt, TryStreamExt, future::ready, stream};
+use proto::folders::Use;
 use tokio::{runtime::Handle, sync::watch, task::JoinHandle, time::timeout};
 
 use super::{
@@ -45,7 +46,7 @@ pub struct Source {
     pub outputs: Vec<ResolvedOutput>,
     /// The labels of the attempt.
     pub labels: UploadLabels,
-    /// The prefix of the grid's own objects, below which no output is written.
+    /// The prefix of the grid's own objects, below which only results are written.
     pub grid_prefix: String,
 }
 
@@ -188,7 +189,9 @@ impl Stage {
         let mut begun = match begun {
             Some(begun) => begun,
             None => {
-                let upload = self.begin_upload(&file.object, source.labels.with_mode(file.executable)).await?;
+                let results_of = file.to_grid.then_some(source.labels.job);
+                let stage = self.for_object(Use::Write, &file.object, results_of, &source.grid_prefix)?;
+                let upload = stage.begin_upload(&file.object, source.labels.with_mode(file.executable)).await?;
                 StartedUpload { upload, since: Instant::now(), executable: file.executable, parts: Vec::new() }
             }
         };
@@ -204,8 +207,7 @@ impl Stage {
 impl Source {
     fn files(&self) -> Option<Vec<Selected>> {
         let _rights = Rights::of(self.user).ok()?;
-        let files = select(&self.directory, &self.outputs).ok()?.into_iter();
-        Some(files.filter(|file| file.object.check_free(&self.grid_prefix).is_ok()).take(MAX_FILES).collect())
+        Some(select(&self.directory, &self.outputs).ok()?.into_iter().take(MAX_FILES).collect())
     }
 }
 

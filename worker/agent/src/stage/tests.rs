@@ -5,6 +5,7 @@ mod checkpoints;
 mod folders;
 mod mock_aws;
 mod races;
+mod results;
 mod wire;
 
 use std::{
@@ -65,13 +66,18 @@ impl Grid {
     }
 
     async fn bring(&self, source: &str, path: &str) -> Result<(), StageFailure> {
-        let input = ResolvedInput { source: source.into(), path: path.into(), etag: None };
+        let input = ResolvedInput { source: source.into(), path: path.into(), etag: None, job: None };
         self.stage.stage_in(&self.directory(), &[input], PREFIX, "ann").await
     }
 
     async fn take(&self, glob: &str, prefix: &str) -> Result<Manifest, StageFailure> {
-        let output =
-            ResolvedOutput { glob: glob.into(), prefix: prefix.into(), optional: false, current_staging: true };
+        let output = ResolvedOutput {
+            glob: glob.into(),
+            prefix: prefix.into(),
+            optional: false,
+            current_staging: true,
+            to_grid: false,
+        };
         self.stage.stage_out(&self.directory(), 0, &[output], EarlierUploads::default(), &labels(1), PREFIX).await
     }
 
@@ -179,7 +185,7 @@ async fn an_endpoint_that_is_away_is_retried() {
     let stage =
         Stage::open(access(), BTreeSet::new(), Some(client(&server)), directory.path().into(), servers).unwrap();
     let source = format!("https://{address}/x#sha256={}", "0".repeat(64));
-    let inputs = [ResolvedInput { source, path: "x".into(), etag: None }];
+    let inputs = [ResolvedInput { source, path: "x".into(), etag: None, job: None }];
     fails_after_waiting(stage.stage_in(directory.path(), &inputs, PREFIX, "ann")).await;
 }
 
@@ -224,7 +230,7 @@ async fn a_pinned_input_that_was_replaced_is_refused() {
     let grid = Grid::start().await;
     grid.put("x", "one");
     let etag = grid.client().await.head_object().bucket("dev").key("x").send().await.unwrap().e_tag.unwrap();
-    let input = ResolvedInput { source: "s3://dev/x".into(), path: "x".into(), etag: Some(etag) };
+    let input = ResolvedInput { source: "s3://dev/x".into(), path: "x".into(), etag: Some(etag), job: None };
     grid.stage.stage_in(&grid.directory(), std::slice::from_ref(&input), PREFIX, "ann").await.unwrap();
     grid.put("x", "two, and longer");
     let failure = grid.stage.stage_in(&grid.directory(), &[input], PREFIX, "ann").await.unwrap_err();
@@ -255,8 +261,12 @@ async fn outputs_appear_when_they_are_published_and_not_before() {
     // Publishing again, as another worker would, gives the same ETags.
     assert_eq!(grid.stage.publish(&manifest, &labels(1), PREFIX).await.unwrap(), etags);
     // A published output can be an input, pinned and checked.
-    let input =
-        ResolvedInput { source: "s3://dev/out/long.bin".into(), path: "x".into(), etag: Some(etags[1].clone()) };
+    let input = ResolvedInput {
+        source: "s3://dev/out/long.bin".into(),
+        path: "x".into(),
+        etag: Some(etags[1].clone()),
+        job: None,
+    };
     grid.stage.stage_in(&grid.directory(), &[input], PREFIX, "ann").await.unwrap();
 }
 
@@ -304,6 +314,7 @@ async fn who_takes_a_task_over_aborts_what_was_left_half_done() {
         prefix: prefix.into(),
         optional: false,
         current_staging: true,
+        to_grid: false,
     };
     grid.leave("a", "a");
     grid.leave("b", "b");
@@ -353,7 +364,7 @@ async fn a_long_manifest_travels_by_its_hash() {
     assert_eq!(objects.len(), 60);
     let source = objects[59].url.clone();
     assert_eq!((&*source, &*objects[59].path), ("s3://dev/out/59", "res/59"));
-    let pinned = ResolvedInput { source, path: "in".into(), etag: Some(objects[59].etag.clone()) };
+    let pinned = ResolvedInput { source, path: "in".into(), etag: Some(objects[59].etag.clone()), job: None };
     grid.stage.stage_in(&grid.directory(), &[pinned], PREFIX, "ann").await.unwrap();
     fs::write(grid.object(&format!(".grid/manifests/{word}")), "damaged").unwrap();
     let failure = grid.stage.stored_outputs(&stored).await.unwrap_err();

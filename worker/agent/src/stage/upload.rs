@@ -206,7 +206,7 @@ impl Upload {
     }
 
     /// Leaves the upload as it is, and returns its id.
-    fn keep(mut self) -> String {
+    pub fn keep(mut self) -> String {
         std::mem::take(&mut self.id)
     }
 }

@@ -36,14 +36,14 @@ impl Stage {
         // Each try takes the claim and the connection again, so that a wait blocks no other task.
         let fetched = outage::retry(|| Box::pin(self.download(source, downloads)), is_outage).await;
         fetched.map_err(|error| match error {
-            WebError::Server(failure) if failure.may_pass() => StageFailure::transient(name(source), failure),
-            WebError::Server(failure) => StageFailure::permanent(name(source), failure),
+            WebError::Server(failure) if failure.may_pass() => StageFailure::transient(&name(source), failure),
+            WebError::Server(failure) => StageFailure::permanent(&name(source), failure),
             WebError::Local(failure) => failure,
         })
     }
 
     async fn download(&self, source: &str, downloads: &Allowance) -> Result<(Claim<'_>, PathBuf), WebError> {
-        let name = name(source);
+        let name = &name(source);
         let (url, expected) =
             proto::web::split(source).ok_or_else(|| StageFailure::permanent(name, proto::web::HINT))?;
         let expected = expected.to_ascii_lowercase();
@@ -92,7 +92,10 @@ impl Stage {
     }
 }
 
-/// A source as messages name it: without its query, which may be a signature.
-pub(super) fn name(source: &str) -> &str {
-    source.split(['?', '#']).next().unwrap_or(source)
+/// A source as messages name it: without a user and a password, and without its query, which may be a signature.
+pub(super) fn name(source: &str) -> String {
+    let source = source.split(['?', '#']).next().unwrap_or(source);
+    let Some((scheme, rest)) = source.split_once("://") else { return source.to_owned() };
+    let authority = rest.split('/').next().unwrap_or(rest);
+    format!("{scheme}://{}", &rest[authority.rfind('@').map_or(0, |at| at + 1)..])
 }

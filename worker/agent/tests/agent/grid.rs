@@ -366,12 +366,12 @@ impl Connection {
     pub fn grant_of(&self, owner: &str, index: u64, spec: JobSpec, keys: &[AttemptKey]) {
         let limit = spec.time_limit.unwrap_or_default();
         let job = GrantedJob {
-            legacy_syntax: false,
             job_id: keys[0].job_id,
             time_limit_ms: (limit.seconds * 1000) as u64 + (limit.nanos / 1_000_000) as u64,
             resources: Some(spec.resources.unwrap_or(Resources { cpu_milli: 1000, ..Default::default() })),
             spec: Some(spec),
             owner: owner.into(),
+            ..GrantedJob::default()
         };
         let grants = keys.iter().map(|key| Grant {
             attempt: Some(*key),

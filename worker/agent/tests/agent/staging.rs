@@ -6,11 +6,11 @@ use crate::grid::{Connection, Grid, await_true, command, key, read, summary};
 use proto::v1::{AttemptKey, Cause, Ended, Input, JobSpec, Output, report_item::Item};
 
 fn input(source: &str, path: &str) -> Input {
-    Input { source: source.into(), path: path.into() }
+    Input { source: source.into(), path: path.into(), jobs_back: 0 }
 }
 
 fn output(glob: &str, prefix: &str) -> Output {
-    Output { glob: glob.into(), prefix: prefix.into(), optional: false, stream: false }
+    Output { glob: glob.into(), prefix: prefix.into(), ..Output::default() }
 }
 
 /// The next end, not acknowledged.
@@ -76,6 +76,21 @@ async fn what_can_not_be_staged_ends_the_attempt_and_names_the_key() {
             "*.bam",
         ),
         (3, JobSpec { outputs: vec![output("*.bam", "s3://dev/out/")], ..command(&["false"]) }, Cause::ExitCode, ""),
+        (
+            4,
+            JobSpec { outputs: vec![output("*.bam", "s3://absent/")], ..command(&["false"]) },
+            Cause::StageOut,
+            "not started: s3://absent/*.bam: no such bucket",
+        ),
+        (
+            5,
+            JobSpec {
+                outputs: vec![Output { optional: true, ..output("*.bam", "s3://absent/") }],
+                ..command(&["false"])
+            },
+            Cause::ExitCode,
+            "",
+        ),
     ] {
         session.grant(job, spec, &[key(job, 0)]);
         let (_, ended) = session.ended().await;

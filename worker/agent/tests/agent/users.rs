@@ -35,8 +35,8 @@ async fn a_task_has_its_files_and_its_user_until_its_outputs_are_taken() {
     let script = "set -e; id -u; cat words.txt; mkdir res; touch \"$HOME/a\" \"$TMPDIR/b\" \"$MILLGRID_SCRATCH/c\"; \
                   [ \"$(pwd)\" != \"$HOME\" ]; mv words.txt res/moved; echo end; until [ -e go ]; do sleep 0.01; done";
     let spec = JobSpec {
-        inputs: vec![Input { source: "s3://dev/words.txt".into(), path: "words.txt".into() }],
-        outputs: vec![Output { glob: "res/*".into(), prefix: "s3://dev/out/".into(), optional: false, stream: false }],
+        inputs: vec![Input { source: "s3://dev/words.txt".into(), path: "words.txt".into(), jobs_back: 0 }],
+        outputs: vec![Output { glob: "res/*".into(), prefix: "s3://dev/out/".into(), ..Output::default() }],
         script: script.into(),
         resources: Some(Resources { cpu_milli: 1_000, memory_mib: 64, scratch_gib: 1, ..Default::default() }),
         ..command(&[])
@@ -71,7 +71,7 @@ async fn the_agent_reads_no_output_that_its_task_could_not_read() {
     let Some((mut grid, start_worker)) = start().await else { return };
     let _agent = start_worker(&grid);
     let mut session = grid.session().await;
-    let outputs = vec![Output { glob: "res/*".into(), prefix: "s3://dev/out/".into(), optional: false, stream: false }];
+    let outputs = vec![Output { glob: "res/*".into(), prefix: "s3://dev/out/".into(), ..Output::default() }];
     for (job, script, cause) in [
         (1, "mkdir res; echo x > res/file", Cause::ExitCode),
         // The file is unreadable, as a link to another user's file would be.

@@ -56,7 +56,8 @@ impl AttemptState {
             | Self::Spawning
             | Self::Running { .. }
             | Self::StagingOut { .. }
-            | Self::Saving { .. } => ResourceHold::Held,
+            | Self::Saving { .. }
+            | Self::KeepingFiles { .. } => ResourceHold::Held,
         }
     }
 }
@@ -250,6 +251,7 @@ impl Core {
             | AttemptState::Running { .. }
             | AttemptState::StagingOut { .. }
             | AttemptState::Saving { .. }
+            | AttemptState::KeepingFiles { .. }
             | AttemptState::Reported => return,
         }
         if attempt.is_node && self.reclaim.is_some() {

@@ -46,8 +46,7 @@ impl Core {
             // A free requeue without its checkpoint would repeat the same work again and again.
             return self.report_staging(key, exit, Err(failure));
         }
-        let separator = if exit.detail.is_empty() { "" } else { "; " };
-        exit.detail = format!("{}{separator}{}", exit.detail, failure.detail);
+        exit.detail = crate::details::join(&exit.detail, &failure.detail);
         self.report_exit(key, exit, kill);
     }
 

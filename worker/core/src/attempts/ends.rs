@@ -10,7 +10,7 @@ use super::{
     stops::{may_be_retried, yields_to_own_end},
 };
 use crate::{
-    AttemptError, Core, Effect, End, Exit, Key,
+    AttemptError, Core, Effect, End, Exit, Key, details,
     timing::{DETAIL_BYTES, TINY_MS},
 };
 
@@ -37,6 +37,10 @@ impl Core {
         if withdrawn && attempt.kill.is_none_or(may_be_retried) {
             attempt.kept = false;
             return self.report(key, Item::Returned(Returned {}));
+        }
+        if exit.end == End::OutOfMemory {
+            let used = details::out_of_memory(exit.max_memory_kib, attempt.resources.memory_mib);
+            exit.detail = details::join(&used, &exit.detail);
         }
         let kill = match attempt.kill {
             // The process ended by itself before the stop reached it.
@@ -103,7 +107,7 @@ impl Core {
                 ended.detail = clip(failure.detail);
             }
         }
-        self.report_end(key, ended, unproven);
+        self.keep_files_and_report(key, ended, unproven);
     }
 
     /// Reports the end of a process; `kill` is why it was told to stop.
@@ -111,11 +115,11 @@ impl Core {
         let unproven = exit.unproven;
         let ended = ended(exit, kill);
         let ended = if kill.is_none() { self.disks.blamed(ended) } else { ended };
-        self.report_end(key, ended, unproven);
+        self.keep_files_and_report(key, ended, unproven);
     }
 
     /// Frees the slot at once, and reports the end as soon as its logs are proven.
-    fn report_end(&mut self, key: Key, ended: Ended, unproven: bool) {
+    pub(super) fn report_end(&mut self, key: Key, ended: Ended, unproven: bool) {
         if !unproven {
             return self.report(key, Item::Ended(ended));
         }
@@ -226,7 +230,7 @@ impl Core {
                 self.effects.push(Effect::Stop { key, immediately: true });
                 self.dying.insert(key, DyingProcess { room, resources: attempt.resources });
             }
-            AttemptState::StagingOut { .. } | AttemptState::Saving { .. } => {
+            AttemptState::StagingOut { .. } | AttemptState::Saving { .. } | AttemptState::KeepingFiles { .. } => {
                 self.effects.push(Effect::BreakOff { key });
                 self.leave_room(key, room, &attempt.resources);
                 self.forget.push(key);

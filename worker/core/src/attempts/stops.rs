@@ -68,6 +68,8 @@ impl Core {
                 self.effects.push(Effect::BreakOff { key });
                 self.report_exit(key, exit, Some(cause));
             }
+            AttemptState::KeepingFiles { .. } if cause == Cause::TimeLimit => {}
+            AttemptState::KeepingFiles { .. } => self.break_off_keeping(key),
             // The save goes on: a `retry` begins from it.
             AttemptState::Saving { kill, .. } if !is_mild => *kill = Some(cause),
             // The process had ended before the kill arrived.
@@ -113,6 +115,7 @@ impl Core {
                     self.report_exit(key, exit, Some(Cause::SpotReclaimed));
                 }
                 AttemptState::Saving { .. } => self.break_off_saving(key, Cause::SpotReclaimed),
+                AttemptState::KeepingFiles { .. } => self.break_off_keeping(key),
                 AttemptState::Waiting { .. }
                 | AttemptState::Preparing { .. }
                 | AttemptState::PreparingAhead { .. }

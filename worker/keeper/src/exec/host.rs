@@ -1,7 +1,7 @@
 //! The keeper's side: one thread for each guest. The agent bounds their number.
 
 use std::{
-    io::{self, IoSlice, Read},
+    io::{self, IoSlice, Read, Write},
     mem::MaybeUninit,
     os::{
         fd::{AsFd, AsRawFd, OwnedFd},
@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use prost::Message;
 use rustix::{
     fs::{OFlags, fcntl_setfl},
     net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg},
@@ -19,20 +20,25 @@ use rustix::{
 };
 use worker_core::{End, Exit};
 
-use super::terminal;
+use super::{port, terminal};
 use crate::{
     confinement::Confinement,
     frames::Frames,
+    memory,
     prepare::Prepared,
     protocol::{Exec, Spawn, Window},
     shared::Shared,
     signals,
     spawn::{Spawned, Stack},
-    table::guests::{Visit, tell},
+    table::{
+        Watch,
+        guests::{Visit, tell},
+    },
 };
 
 /// The pause after a failed accept, e.g. for want of descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+const NO_PROCESS: &str = "the task's process has not started yet, or has ended";
 
 /// Both ends of a guest's standard input, output and error.
 struct Ends {
@@ -56,6 +62,27 @@ pub(crate) fn run(shared: &Arc<Shared>, listener: &UnixListener) -> ! {
 
 fn serve(shared: &Shared, control: &Arc<UnixStream>) {
     let Some(order) = read_order(control) else { return };
+    if order.measure {
+        // The agent may be gone.
+        let _ = (&**control).write_all(&memory::readings(shared).encode_to_vec());
+    } else if order.forward_port != 0 {
+        match connect(shared, &order) {
+            Ok(socket) => send_descriptors(control, &[socket]),
+            Err(error) => refuse(control, &error),
+        }
+    } else {
+        serve_guest(shared, order, control);
+    }
+}
+
+fn connect(shared: &Shared, order: &Exec) -> io::Result<OwnedFd> {
+    let port = order.forward_port.try_into().map_err(|_| io::Error::other("a port must be from 1 to 65535"))?;
+    let tasks = shared.lock().watched(Watch::All);
+    let task = tasks.into_iter().find(|task| order.key == Some(task.key.into()));
+    port::connect(&task.ok_or_else(|| io::Error::other(NO_PROCESS))?, port).map(OwnedFd::from)
+}
+
+fn serve_guest(shared: &Shared, order: Exec, control: &Arc<UnixStream>) {
     let number = shared.lock().begin_making();
     let started = start(shared, order, control);
     shared.lock().end_making(number);
@@ -69,11 +96,13 @@ fn serve(shared: &Shared, control: &Arc<UnixStream>) {
             }
             shared.lock().dismiss_guest(control);
         }
-        Err(error) => {
-            send_descriptors(control, &[]);
-            tell(control, Exit { end: End::NotStarted, detail: error.to_string(), ..Exit::default() });
-        }
+        Err(error) => refuse(control, &error),
     }
+}
+
+fn refuse(control: &UnixStream, error: &io::Error) {
+    send_descriptors(control, &[]);
+    tell(control, Exit { end: End::NotStarted, detail: error.to_string(), ..Exit::default() });
 }
 
 fn read_order(mut control: &UnixStream) -> Option<Exec> {
@@ -89,7 +118,7 @@ fn read_order(mut control: &UnixStream) -> Option<Exec> {
 
 fn start(shared: &Shared, order: Exec, control: &Arc<UnixStream>) -> io::Result<[OwnedFd; 2]> {
     let visit = order.key.and_then(|key| shared.lock().visit(key.into()));
-    let visit = visit.ok_or_else(|| io::Error::other("the task's process has not started yet, or has ended"))?;
+    let visit = visit.ok_or_else(|| io::Error::other(NO_PROCESS))?;
     let is_part = order.is_part;
     let (spawned, Ends { of_guest: [_, stdout, stderr], of_agent }) =
         spawn(&visit, order).map_err(|error| io::Error::other(format!("can't start the command: {error}")))?;

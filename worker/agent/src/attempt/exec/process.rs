@@ -56,16 +56,17 @@ struct Writing {
 
 /// The latest of numbered steps, with its answer.
 #[derive(Default)]
-struct LatestStep {
-    number: u64,
-    answer: ExecTaskResponse,
+pub struct LatestStep {
+    pub number: u64,
+    pub answer: ExecTaskResponse,
 }
 
 impl Process {
     /// Has the keeper start the command beside this attempt.
     pub async fn start(state_dir: PathBuf, key: Key, start: ExecStart) -> io::Result<Self> {
-        let ExecStart { command: argv, terminal, term, from_node: is_part } = start;
-        let order = Exec { key: Some(key.into()), argv, terminal: terminal.map(window), term, is_part };
+        let ExecStart { command: argv, terminal, term, from_node: is_part, .. } = start;
+        let order =
+            Exec { key: Some(key.into()), argv, terminal: terminal.map(window), term, is_part, ..Exec::default() };
         let ExecProcess { control, stdin, stdout, stderr } =
             task::spawn_blocking(move || ExecProcess::start(&state_dir, &order)).await??;
         Ok(Self {
@@ -144,7 +145,7 @@ impl Process {
 
 impl LatestStep {
     /// True for the next number, false for a repeat, an error for any other.
-    fn is_followed_by(&self, number: u64) -> io::Result<bool> {
+    pub fn is_followed_by(&self, number: u64) -> io::Result<bool> {
         match number.checked_sub(self.number) {
             Some(ahead @ 0..=1) => Ok(ahead == 1),
             _ => Err(io::Error::other(format!("`number` is {number}, but the next step is {}", self.number + 1))),

@@ -9,13 +9,13 @@ use super::*;
 use crate::stage::streaming::{Source, Streamer};
 
 /// The stage of an owner who writes below their name, and reads `ref/` too.
-fn stage_of(grid: &Grid, owner: &str) -> Stage {
+pub fn stage_of(grid: &Grid, owner: &str) -> Stage {
     let (read, write) = (vec!["s3://dev/ref/".to_owned()], vec![format!("s3://dev/{owner}/")]);
     grid.stage.within(Folders { limited: true, read, write, ..Folders::default() })
 }
 
 /// The keys of the uploads that were begun and not completed.
-async fn uploading(grid: &Grid) -> Vec<String> {
+pub async fn uploading(grid: &Grid) -> Vec<String> {
     let listed = grid.client().await.list_multipart_uploads().bucket("dev").send().await.unwrap();
     listed.uploads().iter().map(|upload| upload.key().unwrap().to_owned()).collect()
 }
@@ -31,7 +31,13 @@ async fn outputs_are_streamed_into_the_folders_of_their_owner_alone() {
     let grid = Grid::start().await;
     let outputs = Vec::from(["bob", "ref", "zoe"].map(|name| {
         grid.leave(name, "result");
-        ResolvedOutput { glob: name.into(), prefix: format!("s3://dev/{name}/"), optional: true, current_staging: true }
+        ResolvedOutput {
+            glob: name.into(),
+            prefix: format!("s3://dev/{name}/"),
+            optional: true,
+            current_staging: true,
+            to_grid: false,
+        }
     }));
     let source =
         Source { directory: grid.directory(), user: 0, outputs, labels: labels(1), grid_prefix: PREFIX.into() };
@@ -51,7 +57,7 @@ async fn reuse_learns_no_versions_of_foreign_objects() {
     let grid = Grid::start().await;
     grid.put("ann/diary", "hers");
     for source in ["s3://dev/ann/diary", "s3://dev/ann/"] {
-        let inputs = vec![ResolvedInput { source: source.into(), path: "in".into(), etag: None }];
+        let inputs = vec![ResolvedInput { source: source.into(), path: "in".into(), etag: None, job: None }];
         assert_eq!(stage_of(&grid, "ann").versions(inputs.clone(), PREFIX).await.unwrap().len(), 1);
         denied(stage_of(&grid, "bob").versions(inputs, PREFIX).await);
     }
@@ -70,6 +76,7 @@ async fn reuse_copies_neither_from_nor_to_a_foreign_folder() {
             prefix: format!("s3://dev/{folder}/"),
             optional: false,
             current_staging: true,
+            to_grid: false,
         };
         stage_of(&grid, owner).recall(&key, &[output], &UploadLabels { job: 8, ..labels(1) }, PREFIX).await
     };

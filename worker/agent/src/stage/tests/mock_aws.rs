@@ -51,7 +51,7 @@ impl MockAws {
     async fn bring(&self, source: &str) -> Result<String, StageFailure> {
         let (directory, path) = (tempfile::tempdir_in(self.root.path()).unwrap(), source.trim_end_matches('/'));
         let file = directory.path().join(if path == source { "in" } else { "in/x" });
-        let inputs = [ResolvedInput { source: source.into(), path: "in".into(), etag: None }];
+        let inputs = [ResolvedInput { source: source.into(), path: "in".into(), etag: None, job: None }];
         self.stage.stage_in(directory.path(), &inputs, PREFIX, "ann").await?;
         Ok(fs::read_to_string(file).unwrap())
     }
@@ -110,8 +110,13 @@ async fn a_bucket_in_another_region_is_found_once() {
         assert_eq!(amazon.bring("s3://far/").await.unwrap(), "data");
         amazon.take_requests();
         write(amazon.root.path().join("task/x"), "data");
-        let outputs =
-            [ResolvedOutput { glob: "x".into(), prefix: "s3://far/".into(), optional: false, current_staging: true }];
+        let outputs = [ResolvedOutput {
+            glob: "x".into(),
+            prefix: "s3://far/".into(),
+            optional: false,
+            current_staging: true,
+            to_grid: false,
+        }];
         let (task, labels) = (amazon.root.path().join("task"), labels(1));
         let manifest =
             amazon.stage.stage_out(&task, 0, &outputs, EarlierUploads::default(), &labels, PREFIX).await.unwrap();

@@ -40,8 +40,13 @@ fn attack(name: &str, stage: impl Fn(&Path) -> Option<Vec<u8>> + Sync) {
 
 #[test]
 fn no_rename_makes_an_output_of_a_file_outside() {
-    let outputs =
-        [ResolvedOutput { glob: "res/**".into(), prefix: "s3://dev/".into(), optional: false, current_staging: true }];
+    let outputs = [ResolvedOutput {
+        glob: "res/**".into(),
+        prefix: "s3://dev/".into(),
+        optional: false,
+        current_staging: true,
+        to_grid: false,
+    }];
     for name in ["res", "res/deep", "res/deep/file"] {
         attack(name, |task| {
             let mut read = Vec::new();

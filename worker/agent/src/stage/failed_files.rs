@@ -1,0 +1,148 @@
+//! Uploads the files that a failed attempt has written, apart from any output's key.
+//!
+//! *Invariant*: nothing here changes how an attempt ends, and the note for its detail names no file, since viewers read it.
+
+use std::{
+    future::ready,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use futures::{StreamExt, stream};
+use proto::{
+    folders::Use,
+    limits::{FAILED_BYTES, FAILED_FILES},
+    v1::{Folders, ResultQuota},
+};
+use tokio::{task, time::sleep};
+use walkdir::{DirEntry, WalkDir};
+
+use super::{
+    MAX_TRANSFERS, ResolvedOutput, Stage, StageFailure, UploadLabels,
+    object::ObjectUrl,
+    progress,
+    select::{MAX_KEY_BYTES, Selected, is_xml},
+};
+use crate::{files, isolation::task_user::Rights, outage::Limit};
+
+/// The time for all uploads of an attempt.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(120);
+/// The longest wait for S3 while it is away.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The most entries of the task's directory that are examined, and the most files among which to choose.
+const MAX_EXAMINED: usize = 1_000_000;
+const MAX_CANDIDATES: usize = 100_000;
+
+/// An attempt whose files are to be kept.
+#[derive(Clone)]
+pub struct FailedAttempt {
+    /// The task's directory.
+    pub directory: PathBuf,
+    /// The user with whose rights the directory is read; 0: the worker's own.
+    pub user: u32,
+    /// The outputs, whose files come first.
+    pub outputs: Vec<ResolvedOutput>,
+    /// Files that last changed before this time were staged, and are left out.
+    pub start_ns: i64,
+    /// Whether files that match no output are kept too.
+    pub keeps_others: bool,
+    /// The attempt's prefix, to which each file's path is appended.
+    pub prefix: String,
+    /// The labels of the attempt.
+    pub labels: UploadLabels,
+}
+
+/// A file that the task wrote. The first in this order are kept.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    is_other: bool,
+    is_hidden: bool,
+    depth: usize,
+    path: String,
+    size: u64,
+    executable: bool,
+}
+
+impl Stage {
+    /// Uploads as much as the limits allow, and returns a note for the attempt's detail. Without a quota nothing is kept:
+    /// an older grid would never delete it.
+    pub async fn keep_files(&self, attempt: FailedAttempt, quota: impl Future<Output = Option<ResultQuota>>) -> String {
+        let walked = attempt.clone();
+        let Ok(Some(found)) = task::spawn_blocking(move || walked.candidates()).await else { return String::new() };
+        let count = found.len();
+        if count == 0 {
+            return if attempt.keeps_others { "the task wrote no file".to_owned() } else { String::new() };
+        }
+        let Some(quota) = quota.await else { return String::new() };
+        let room = quota.limit_bytes.saturating_sub(quota.failed_bytes).min(FAILED_BYTES);
+        let chosen = attempt.choose(found, room);
+        let is_limited = chosen.len() < count;
+        chosen.iter().for_each(|file| progress::expect(file.size));
+        let uploads = stream::iter(chosen).map(|file| self.keep_file(&attempt, file)).buffer_unordered(MAX_TRANSFERS);
+        let kept = uploads.take_until(sleep(UPLOAD_TIMEOUT)).filter(|done| ready(done.is_ok())).count();
+        let kept = Limit::new(OUTAGE_TIMEOUT).apply(kept).await;
+        let files = format!("{count} file{} kept", if count == 1 { "" } else { "s" });
+        let amount = match (kept == count, is_limited) {
+            (true, _) => files,
+            (false, true) => format!("{kept} of {files} (room for {FAILED_FILES} files and {} MiB)", room >> 20),
+            (false, false) => format!("{kept} of {files} (the upload failed)"),
+        };
+        if kept == 0 { amount } else { format!("{amount} for `millgrid job fetch {} --failed`", attempt.labels.job) }
+    }
+
+    async fn keep_file(&self, attempt: &FailedAttempt, file: Selected) -> Result<(), StageFailure> {
+        let FailedAttempt { directory, user, labels, .. } = attempt;
+        let entry = self.upload(directory, *user, &file, labels, None).await?;
+        self.complete_upload(&entry, labels).await.map(drop)
+    }
+}
+
+impl FailedAttempt {
+    /// The regular files that the task wrote, in order. No link is followed.
+    fn candidates(&self) -> Option<Vec<Candidate>> {
+        let _rights = Rights::of(self.user).ok()?;
+        let globs: Vec<_> = self.outputs.iter().flat_map(ResolvedOutput::parse_glob).collect();
+        let is_entered = |entry: &DirEntry| {
+            !entry.file_type().is_dir()
+                || self.keeps_others
+                || globs.iter().any(|glob| glob.reaches(self.path_of(entry)))
+        };
+        let start = (self.start_ns / 1_000_000_000, self.start_ns % 1_000_000_000);
+        let candidate = |entry: DirEntry| {
+            let file = entry.metadata().ok().filter(|file| file.is_file() && files::changed_at(file) >= start)?;
+            let path = self.path_of(&entry).to_str()?;
+            let is_other = !globs.iter().any(|glob| glob.names(Path::new(path)));
+            let is_wanted = !is_other || (self.keeps_others && !path.contains("__pycache__/"));
+            is_wanted.then(|| Candidate {
+                is_other,
+                is_hidden: path.split('/').any(|name| name.starts_with('.')),
+                depth: entry.depth(),
+                path: path.to_owned(),
+                size: file.len(),
+                executable: file.mode() & 0o100 != 0,
+            })
+        };
+        let walk = WalkDir::new(&self.directory).follow_root_links(false).into_iter().filter_entry(is_entered);
+        let mut found: Vec<_> = walk.take(MAX_EXAMINED).flatten().filter_map(candidate).take(MAX_CANDIDATES).collect();
+        found.sort_unstable();
+        Some(found)
+    }
+
+    fn path_of<'a>(&self, entry: &'a DirEntry) -> &'a Path {
+        entry.path().strip_prefix(&self.directory).unwrap_or(entry.path())
+    }
+
+    /// The files that fit into `room` bytes and have a valid key. One that doesn't fit leaves its room to later ones.
+    fn choose(&self, found: Vec<Candidate>, mut room: u64) -> Vec<Selected> {
+        let place = Folders { limited: true, write: vec![self.prefix.clone()], ..Folders::default() };
+        let fit = |Candidate { path, size, executable, .. }| {
+            let url = format!("{}{path}", self.prefix);
+            let is_valid = path.chars().all(is_xml) && place.allow(Use::Write, &url);
+            let object = ObjectUrl::parse(&url).ok().filter(|object| is_valid && object.key.len() <= MAX_KEY_BYTES)?;
+            room = room.checked_sub(size)?;
+            Some(Selected { path, object, size, executable, to_grid: true })
+        };
+        found.into_iter().filter_map(fit).take(FAILED_FILES).collect()
+    }
+}
