@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -41,6 +42,7 @@ def test_a_sweep_is_fixed_and_fetched(
     assert "".join(merge.wait(60).logs()).strip() == "oldnew"
     assert [(task.state, task.attempt) for task in each.wait(60).tasks()] == [("succeeded", 1)] * 2
     assert [[one.revision for one in task.attempts] for task in job.tasks(attempts=True)] == [[0], [0, 1]]
+    assert client.submit(["cat", "a b"], inputs=[job.output("out/a b", 1)]).wait(60).state == "succeeded"
     first, second = job.info().revisions
     assert first.project_hash != second.project_hash
     assert (str(second.time_limit), second.env) == ("1:00:00", {"WORD": "new"})
@@ -62,13 +64,14 @@ def test_a_sweep_is_fixed_and_fetched(
 @pytest.mark.usefixtures("without_boto3")
 def test_many_results_are_listed_fetched_and_cleaned(client: millgrid.DevClient, tmp_path: Path) -> None:
     async def main() -> None:
-        script = "for i in $(seq 60); do echo > $i.txt; done"
+        script = "for i in $(seq 60); do echo > $i.txt; done; chmod +x 7.txt"
         job = await millgrid.AsyncClient(sync=client).submit(["sh", "-c", script], outputs="*.txt")
         await job.wait(60)
         assert len(await job.outputs()) == len(await job.fetch(tmp_path)) == len(tree(tmp_path)) == 60
         assert [await job.clean(), await job.clean()] == [60, 0]
 
     asyncio.run(main())
+    assert [path.name for path in tmp_path.iterdir() if os.access(path, os.X_OK)] == ["7.txt"]
 
 
 def test_a_wrong_pattern_names_and_keeps_the_files(client: millgrid.DevClient, tmp_path: Path) -> None:
@@ -80,9 +83,12 @@ def test_a_wrong_pattern_names_and_keeps_the_files(client: millgrid.DevClient, t
 
 
 def test_outputs_in_a_bucket_are_fetched_but_not_through_a_link(client: millgrid.DevClient, tmp_path: Path) -> None:
-    job = client.submit(["sh", "-c", "mkdir out; echo 1 > out/n"], outputs={"out/": "s3://dev/fetched/{job}/"})
+    job = client.submit(
+        ["sh", "-c", "mkdir out; echo 1 > out/n; chmod +x out/n"], outputs={"out/": "s3://dev/fetched/{job}/"}
+    )
     job.wait(60).fetch(tmp_path / "first")
     assert tree(tmp_path) == {"first/out/n": "1\n"}
+    assert os.access(tmp_path / "first/out/n", os.X_OK)
     (tmp_path / "out").symlink_to("first")
     with pytest.raises(millgrid.StorageError, match="outside the directory"):
         job.fetch(tmp_path)

@@ -89,11 +89,15 @@ class JobFiles:
     def _download(self, file: results.ResultFile, path: Path) -> None:
         with _replacing(path) as partial, partial.open("wb") as out:
             url = file.download_url
-            etag = self._get(file, out) if url else self._client._storage.download(file.url, out)
+            headers = self._get(file, out) if url else self._client._storage.download(file.url, out)
+            if headers.get("x-amz-meta-millgrid-executable") == "true":
+                mode = partial.stat().st_mode
+                partial.chmod(mode | (mode & 0o444) >> 2)
+        etag = headers.get("etag")
         if file.etag and etag and etag.strip('"') != file.etag.strip('"'):
             logger.warning("millgrid: %s was overwritten after it was published", one_line(file.url))
 
-    def _get(self, file: results.ResultFile, out: BinaryIO) -> str:
+    def _get(self, file: results.ResultFile, out: BinaryIO) -> dict[str, str]:
         url, problem = file.download_url, ""
         for failures in range(MAX_TRIES):
             time.sleep(0.1 * (2**failures - 1))
@@ -189,15 +193,15 @@ def _replacing(path: Path) -> Iterator[Path]:
         partial.unlink(missing_ok=True)
 
 
-def _copy(url: str, out: BinaryIO) -> str:
-    """Replaces a file's content with the body of a GET, and returns its ETag."""
+def _copy(url: str, out: BinaryIO) -> dict[str, str]:
+    """Replaces a file's content with the body of a GET, and returns its headers by lower-case name."""
     out.seek(0)
     out.truncate()
     with urllib.request.urlopen(url, timeout=TIMEOUT_SECONDS) as response:
         shutil.copyfileobj(response, out, 1 << 20)
         if response.length:
             raise ConnectionError("the connection ended before the file did")
-        return str(response.headers.get("ETag", ""))
+        return {name.lower(): value for name, value in response.headers.items()}
 
 
 def _is_table(path: Path) -> bool:

@@ -12,6 +12,7 @@ from ._grammar import CHUNK_BYTES, placeholders, refuse
 from ._wire import jobs
 
 if TYPE_CHECKING:
+    from ._flow import FlowJob
     from ._ship.archives import Archives
 
 #: A local file up to this size is stored by the coordinators; a larger one goes through S3.
@@ -21,6 +22,12 @@ MAX_LOCAL_FILE_BYTES = 1 << 20
 Store = Callable[[bytes], bytes]
 #: Sources by their path in the task's directory, or sources that keep their own names.
 Inputs = Mapping[str, str | os.PathLike[str]] | Sequence[str | os.PathLike[str]]
+
+
+class StepOutput(str):
+    """The source `job:0/PATH`, in which the grid puts the number of a job of the same flow."""
+
+    job: FlowJob
 
 
 def add_file(spec: jobs.JobSpec, path: str, content: bytes, store: Store, *, executable: bool = False) -> None:
@@ -44,6 +51,8 @@ def check_inputs(inputs: Inputs) -> list[tuple[str, str]]:
         if not isinstance(source, str | os.PathLike):
             raise refuse("inputs", f"{source!r} is neither a path nor a URL")
         text = os.fspath(source)
+        if isinstance(source, StepOutput) and source.job._id:
+            text = text.replace("job:0", f"job:{source.job.id}", 1)
         _check_source(text)
         path = _own_name(text) if path is None else path
         check_below(path, "inputs")
@@ -92,6 +101,8 @@ def _check_source(text: str) -> None:
         if not re.match(r"s3://[^/]+/", text):
             raise refuse("inputs", f"`{text}` is not `s3://bucket/key`", "a trailing `/` means all below it")
     elif text.startswith("job:"):
+        if re.match("job:0[./]", text) and not isinstance(text, StepOutput):
+            raise refuse("inputs", f"`{text}` names no job", "in a flow, pass `step.output(PATH)` unchanged")
         if not re.match(r"job:\d+(\.(\d+(-\d+(:\d+)?)?|[^/]*\{[A-Za-z_][A-Za-z0-9_.]*\}[^/]*))?/", text):
             raise refuse("inputs", f"`{text}` is not `job:41/PATH` or `job:41.7/PATH`")
     elif text.startswith("https://"):

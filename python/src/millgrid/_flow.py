@@ -8,7 +8,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
 
 from ._errors import MillgridError
-from ._files import Inputs, check_inputs
+from ._files import Inputs, StepOutput, check_inputs
 from ._grammar import refuse
 from ._jobs import Job
 from ._spec import Options, build
@@ -30,12 +30,6 @@ _CONDITIONS = {
     "after_failed": jobs.DEPENDENCY_CONDITION_FAILURE,
     "after_element": jobs.DEPENDENCY_CONDITION_ELEMENT,
 }
-
-
-class _StepOutput(str):
-    """The source `job:0/PATH`, in which the grid puts the number of a job of the same flow."""
-
-    job: FlowJob
 
 
 class FlowJob(Job):
@@ -67,10 +61,7 @@ class FlowJob(Job):
             path: One of this job's outputs; by default all of them, of an array with a directory for each index.
             index: One task of an array, such as `7` or `"{index}"`.
         """
-        text = f"job:{self._id}{'' if index is None else f'.{index}'}/{path}"
-        if self._id:
-            return text
-        source = _StepOutput(text)
+        source = StepOutput(f"job:0/{path}" if index is None else f"job:0.{index}/{path}")
         source.job = self
         return source
 
@@ -149,10 +140,10 @@ class Flow:
 
     def _steps(self, inputs: Inputs) -> dict[str, FlowJob]:
         """The jobs whose outputs are among these inputs, by the input's path."""
-        steps = {path: source.job for path, source in check_inputs(inputs) if isinstance(source, _StepOutput)}
+        steps = {path: source.job for path, source in check_inputs(inputs) if isinstance(source, StepOutput)}
         for step in steps.values():
             if not self._is_own(step):
-                raise refuse("inputs", f"{step!r} is not part of this flow", "call `output` after its flow is submitted")
+                raise refuse("inputs", f"{step!r} is not part of this flow", "submit its flow first")
         return steps
 
     def _link(self, job: FlowJob, steps: Mapping[str, FlowJob]) -> FlowJob:

@@ -431,6 +431,11 @@ class Job:
             _retry.retry_dependents(grid, retried)
         return self
 
+    def _rerun(self, index: int) -> None:
+        """Repeats a task on the package's own account, without the notes of `retry`."""
+        request = jobs.RetryJobRequest(request_id=request_id(), job_id=self.id, ranges=_selection(index))
+        self._client._grid.call(RETRY_JOB, request)
+
     def clean(self) -> int:
         """Deletes an ended job's files from the grid's place, which frees your quota. Returns their size in bytes."""
         self._client._grid.require_rules("clean", RESULTS_RULES)

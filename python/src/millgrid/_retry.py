@@ -12,6 +12,7 @@ from ._files import add_inputs
 from ._grammar import refuse
 from ._notice import logger
 from ._ship.project import Project
+from ._spec import needs
 from ._text import one_line
 from ._wire import GET_JOB, LIST_TASKS, RETRY_JOB, jobs, request_id
 
@@ -34,24 +35,36 @@ def change(
         raise refuse("env", "a retry takes only a mapping of variables", "for another `Env`, submit a new job")
     if not isinstance(ship, str | os.PathLike | None):
         raise refuse("ship", "a retry takes only a directory", "for other modules, submit a new job")
-    changed = jobs.JobChange(image=image, env={str(name): str(value) for name, value in (env or {}).items()})
+    changed = jobs.JobChange(image=image, env=dict(needs({}, "", env or {}).env))
     if ship is not None:
         _add_project(changed, client, old, ship)
     return changed
 
 
 def _add_project(changed: jobs.JobChange, client: Client, old: jobs.JobSpec, ship: str | os.PathLike[str]) -> None:
+    is_call = "MILLGRID_CALLS" in old.env
+    if is_call and all(archive.path != "." for archive in old.archives):
+        raise refuse("ship", "these calls were submitted without a shipped directory", "submit them again")
     environment, new = old.python_environment, jobs.JobSpec()
     uv = old.HasField("python_environment") and not (environment.requirements or environment.conda or environment.pixi)
-    Project.of({"ship": ship, "uv": uv}).add_to(new, client._archives, client._blobs.store, same_python=False)
+    project = Project.of({"ship": ship, "uv": uv, "pixi": bool(environment.pixi)})
+    project.add_to(new, client._archives, client._blobs.store, same_python=False)
     changed.project.CopyFrom(next(archive for archive in new.archives if archive.path == "."))
-    # A file that was sent apart from the project would hide the project's new one.
-    for path in {file.path for file in old.files} & {environment.requirements, environment.conda}:
-        if (file := Path(ship).expanduser() / path).is_file():
-            add_inputs(new, {path: file}, client._blobs.store, client._archives)
-        else:
-            logger.warning("millgrid: `%s` is not part of the project, and stays as it was submitted", one_line(path))
+    # Files that were sent apart from the project lie over it.
+    kept = []
+    for path in [one.path for one in old.files] + [one.path for one in old.archives if one.path != "."]:
+        local, is_environment = Path(ship).expanduser() / path, path in (environment.requirements, environment.conda)
+        if is_environment and local.is_file():
+            add_inputs(new, {path: local}, client._blobs.store, client._archives)
+        elif is_environment or local.exists():
+            kept.append(f"`{one_line(path)}`")
     changed.files.extend(new.files)
+    if old.script:
+        kept.append("the job's script")
+    if is_call:
+        kept.append("functions from your main script or notebook")
+    if kept:
+        logger.warning("millgrid: `ship` doesn't replace %s; for that, submit a new job", ", ".join(kept))
 
 
 def retry_dependents(grid: Grid, retried: jobs.Job) -> None:

@@ -115,8 +115,8 @@ class Storage:
         except Exception as error:
             raise _failure("read", url, error) from error
 
-    def download(self, url: str, out: BinaryIO) -> str:
-        """Copies an object into a file, and returns its ETag."""
+    def download(self, url: str, out: BinaryIO) -> dict[str, str]:
+        """Copies an object into a file, and returns its HTTP headers by lower-case name."""
         bucket, key = _split(url)
         s3 = self.client()
         try:
@@ -124,7 +124,7 @@ class Storage:
             shutil.copyfileobj(got["Body"], out, 1 << 20)
         except Exception as error:
             raise _failure("download", url, error) from error
-        return str(got.get("ETag", ""))
+        return dict(got["ResponseMetadata"]["HTTPHeaders"])
 
     def read(self, url: str) -> bytes:
         """A small object, whole."""
