@@ -77,7 +77,7 @@ def test_tracked_files_are_shipped_unless_another_rule_wins(client: millgrid.Dev
     library = repository(tmp_path / "library", {".gitignore": "*\n", "table.bin": ""}, ["table.bin"])
     git(library, "commit", "-qm", "first")
     tracked = ["models/.gitkeep", "models/.env", "models/large", "models/deleted"]
-    files = {".gitignore": "models\nvendor\n.git*\n", ".millgridignore": "large\n", ".netrc": "", "models/out": ""}
+    files = {".gitignore": "models\nvendor\n.git*\n", ".millgridignore": "l{x,arge}\n", ".netrc": "", "models/out": ""}
     project = repository(tmp_path / "project", files | dict.fromkeys(tracked, ""), tracked)
     git(project, "submodule", "add", "-f", str(library), "vendor/library")
     (project / "models/deleted").unlink()

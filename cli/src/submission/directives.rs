@@ -25,7 +25,7 @@ pub fn read(name: &str, body: &[u8]) -> Result<Directives, Failure> {
     let own = parse(name, &text)?;
     let (options, slurm, note) = match sbatch::of_script(name, &text)? {
         Some((theirs, note)) => (own.over(theirs.options), Some((theirs.shape, theirs.placement)), note),
-        None => (own, None, None),
+        None => (own, None, sbatch::pbs::unread(name, &text)),
     };
     Ok(Directives { options, slurm, note })
 }

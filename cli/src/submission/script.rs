@@ -1,8 +1,8 @@
 //! A script that is sent with its job.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use super::{directives, options::Options, sbatch};
+use super::{archive, directives, options::Options, sbatch};
 use crate::{failure::Failure, local::files};
 
 /// The mark that some editors put in front of UTF-8 text. No interpreter's line begins with it.
@@ -16,6 +16,8 @@ const INTERPRETERS: [(&str, &str); 5] =
 pub struct Script {
     /// The script's name, for messages and as the job's name.
     pub name: String,
+    /// The path that it was read from.
+    pub file: Option<PathBuf>,
     /// The content that is run.
     pub body: Vec<u8>,
     /// The options from the script's directives.
@@ -24,6 +26,34 @@ pub struct Script {
     pub slurm: Option<(sbatch::Shape, sbatch::Placement)>,
     /// Notes for the submitter.
     pub notes: Vec<String>,
+}
+
+impl Script {
+    /// Gives a file without a `#!` line to its language's interpreter. A file of the shipped project runs in its place
+    /// there, so that it finds the modules beside it.
+    pub fn choose_interpreter(&mut self, project: Option<&Path>) {
+        let Some(file) = self.file.as_deref().filter(|_| !self.body.starts_with(b"#!")) else { return };
+        let extension = file.extension().unwrap_or_default();
+        let Some((_, program)) = INTERPRETERS.iter().find(|(known, _)| extension.eq_ignore_ascii_case(known)) else {
+            return;
+        };
+        if let Some(path) = project.and_then(|project| shipped_path(project, file)) {
+            self.body = format!("exec {program} ./{path} \"$@\"\n").into_bytes();
+            return;
+        }
+        let line = format!("#!/usr/bin/env {program}");
+        self.notes
+            .push(format!("`{}` has no `#!` line, so `{line}` is added; its line numbers grow by one", self.name));
+        self.body = [line.as_bytes(), b"\n", &self.body].concat();
+    }
+}
+
+/// A file's path in the project, quoted for a shell; `None` unless it is shipped.
+fn shipped_path(project: &Path, file: &Path) -> Option<String> {
+    let file = file.canonicalize().ok()?;
+    let path = file.strip_prefix(project.canonicalize().ok()?).ok()?;
+    let quoted = shlex::try_quote(path.to_str()?).ok()?.into_owned();
+    archive::lines_to_ship(project, path)?.is_empty().then_some(quoted)
 }
 
 /// Reads a script; `-` is stdin.
@@ -43,17 +73,7 @@ pub fn read(path: &str) -> Result<Script, Failure> {
         return Err(Failure::usage("", format!("`{name}` is a binary, not a script"))
             .hint(format!("to run a program that is installed on the worker, put `--` before it: `-- {path}`")));
     }
-    let mut script = of_text(name, body)?;
-    let known =
-        INTERPRETERS.iter().find(|(known, _)| file.extension().is_some_and(|own| own.eq_ignore_ascii_case(known)));
-    if let Some((_, program)) = known.filter(|_| !script.body.starts_with(b"#!")) {
-        let line = format!("#!/usr/bin/env {program}");
-        script
-            .notes
-            .push(format!("`{}` has no `#!` line, so `{line}` is added; its line numbers grow by one", script.name));
-        script.body = [line.as_bytes(), b"\n", &script.body].concat();
-    }
-    Ok(script)
+    Ok(Script { file: Some(file.to_owned()), ..of_text(name, body)? })
 }
 
 fn is_utf16(body: &[u8]) -> bool {
@@ -86,7 +106,7 @@ pub fn of_text(name: String, body: Vec<u8>) -> Result<Script, Failure> {
     }
     let asked = directives::read(&name, &body)?;
     notes.extend(asked.note);
-    Ok(Script { name, body, options: asked.options, slurm: asked.slurm, notes })
+    Ok(Script { name, file: None, body, options: asked.options, slurm: asked.slurm, notes })
 }
 
 /// The script, or what it needs beside it, doesn't fit into a job.

@@ -137,6 +137,6 @@ def warn_of_mistakes(spec: jobs.JobSpec, used: Collection[str]) -> None:
     for output in spec.outputs:
         file = output.glob.rstrip("/").rpartition("/")[2]
         varies = {*placeholders(output.prefix), *placeholders(file)} - {"job", "attempt"}
-        if not varies and not output.optional and not re.search(r"[*?\[]", file):
+        if not varies and not output.to_grid and not output.optional and not re.search(r"[*?\[]", file):
             message = f"all tasks publish `{file}` to `{output.prefix}`, and may overwrite one another's"
             warnings.warn(f"{message}; put `{{index}}` in the prefix", stacklevel=_CALLER)

@@ -14,7 +14,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{pattern::Pattern, tracked};
+use super::{
+    pattern::{Pattern, expand_braces},
+    tracked,
+};
 use crate::{failure::Failure, local::files};
 
 const OWN_FILE: &str = ".millgridignore";
@@ -38,6 +41,8 @@ const CREDENTIALS: [&str; 12] = [
     ".docker/config.json",
     ".kube/config",
 ];
+/// Bytes that the braces of one `.millgridignore` expand to.
+const MAX_EXPANDED_BYTES: usize = 1 << 20;
 /// The start of a file that is searched for the header of a private key.
 const KEY_HEADER_BYTES: u64 = 100;
 
@@ -174,24 +179,22 @@ impl Rules {
         }
         let end = if name == GIT_FILE || text.contains(&b'\n') { b'\n' } else { b'\r' };
         let lines = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&text).split(|byte| *byte == end);
+        let mut room = MAX_EXPANDED_BYTES;
         for (line, number) in lines.map(|line| line.strip_suffix(b"\r").unwrap_or(line)).zip(1..) {
             let place = || format!("{}:{number}: `{:.100}`", path.display(), String::from_utf8_lossy(line));
-            match Pattern::parse(line) {
-                Ok(Some(pattern)) => {
-                    if b"{,}".iter().all(|byte| line.contains(byte)) {
-                        self.notes.insert(format!(
-                            "{} matches literal braces, as in git; write a line for each name",
-                            place()
-                        ));
-                    }
-                    patterns.push(pattern);
+            if name == OWN_FILE {
+                let wrong = |problem: &str| {
+                    Failure::usage("", format!("{} {problem}", place())).hint("write patterns as in `.gitignore`")
+                };
+                for line in expand_braces(line, &mut room).ok_or_else(|| wrong("has too many alternatives"))? {
+                    patterns.extend(Pattern::parse(&line).map_err(|_| wrong("is not a valid pattern"))?);
                 }
-                Err(_) if name == OWN_FILE => {
-                    return Err(Failure::usage("", format!("{} is not a valid pattern", place()))
-                        .hint("write patterns as in `.gitignore`"));
+            } else if let Ok(Some(pattern)) = Pattern::parse(line) {
+                if b"{,}".iter().all(|byte| line.contains(byte)) {
+                    self.notes
+                        .insert(format!("{} matches literal braces, as in git; write a line for each name", place()));
                 }
-                // Git skips a pattern that is invalid.
-                Ok(None) | Err(_) => {}
+                patterns.push(pattern);
             }
         }
         Ok(patterns)
@@ -217,7 +220,7 @@ pub fn lines_to_ship(project: &Path, file: &Path) -> Option<Vec<(String, PathBuf
         let kind = path.symlink_metadata().ok()?.file_type();
         if matches!(rules.verdict(&path, kind), Verdict::Ignored | Verdict::Secret) {
             let below = path.strip_prefix(&directory).ok()?.to_str()?.to_owned();
-            let escaped = "\\*?[ ".chars().fold(below, |text, special| text.replace(special, &format!("\\{special}")));
+            let escaped = "\\*?[{ ".chars().fold(below, |text, special| text.replace(special, &format!("\\{special}")));
             let line = format!("!/{escaped}{}", if kind.is_dir() { "/" } else { "" });
             rules.levels[level].own.extend(Pattern::parse(line.as_bytes()).ok()?);
             lines.push((line, directory.strip_prefix(&root).ok()?.join(OWN_FILE)));

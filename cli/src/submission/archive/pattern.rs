@@ -58,6 +58,27 @@ impl Pattern {
     }
 }
 
+/// One line for each alternative of `{a,b}`, which only `.millgridignore` has; `None` if they exceed `room` bytes.
+pub(super) fn expand_braces(line: &[u8], room: &mut usize) -> Option<Vec<Vec<u8>>> {
+    let (mut pending, mut lines) = (vec![line.to_vec()], Vec::new());
+    while let Some(line) = pending.pop() {
+        let braces: Vec<usize> = (0..line.len()).filter(|at| b"{}".contains(&line[*at])).collect();
+        let is_group = |open: usize, close: usize| {
+            [line[open], line[close]] == *b"{}" && line[open..close].contains(&b',') && !line[..open].ends_with(b"\\")
+        };
+        let Some(&[open, close]) = braces.windows(2).find(|pair| is_group(pair[0], pair[1])) else {
+            lines.push(line);
+            continue;
+        };
+        for choice in line[open + 1..close].split(|byte| *byte == b',') {
+            let expanded = [&line[..open], choice, &line[close + 1..]].concat();
+            *room = room.checked_sub(expanded.len())?;
+            pending.push(expanded);
+        }
+    }
+    Some(lines)
+}
+
 fn names(mut rest: &[u8]) -> Option<Vec<Part<Vec<Part<Byte>>>>> {
     let (mut names, mut name) = (Vec::new(), Vec::new());
     loop {

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from .._grammar import refuse
 from . import tracked
-from .pattern import Pattern
+from .pattern import Pattern, expand_braces
 
 #: Projects often keep these out of git, but their environment depends on them.
 _ENVIRONMENT_FILES = ("uv.lock", "pixi.lock", ".python-version")
@@ -112,14 +112,15 @@ def _read(directory: Path, name: str) -> Iterator[_Rule]:
     end = b"\n" if name == ".gitignore" or b"\n" in text else b"\r"
     for number, line in enumerate(text.removeprefix(b"\xef\xbb\xbf").split(end), 1):
         try:
-            pattern = Pattern.parse(line.removesuffix(b"\r"))
+            lines = [line] if name == ".gitignore" else expand_braces(line)
+            patterns = [Pattern.parse(one.removesuffix(b"\r")) for one in lines]
         except ValueError:
             if name == ".gitignore":
                 continue  # Git skips a malformed line too.
             hint = "write patterns as in `.gitignore`"
             problem = f"`{os.fsdecode(line.strip())}` is not a valid pattern"
             raise refuse("ship", f"{directory / name}:{number}: {problem}", hint) from None
-        if pattern is not None:
+        for pattern in filter(None, patterns):
             yield _Rule(len(bytes(directory).rstrip(b"/")) + 1, pattern)
 
 

@@ -21,6 +21,7 @@ _NAMED_CLASSES = {
     b"upper": rb"A-Z",
     b"xdigit": rb"0-9A-Fa-f",
 }
+_MAX_EXPANDED_BYTES = 1 << 20
 _TOKEN = re.compile(rb"\[[!^]?|\\?.|\Z", re.DOTALL)
 _CLASS_MEMBER = re.compile(rb"\[:([^]]*):\]|(\\.|[^\\])(?:-(\\.|[^]\\]))?", re.DOTALL)
 
@@ -57,6 +58,24 @@ class Pattern:
         """Whether it matches a path that ends with a slash. Its file's directory is `path[:start]`."""
         start = start if self.anchored else path.rfind(b"/", 0, -1) + 1
         return (is_directory or not self.directories_only) and self.regex.fullmatch(path, start) is not None
+
+
+def expand_braces(line: bytes) -> Iterator[bytes]:
+    """One line for each alternative of `{a,b}`, which only `.millgridignore` has.
+
+    Raises:
+        ValueError: They are too many.
+    """
+    pending, room = [line], _MAX_EXPANDED_BYTES
+    while pending:
+        line = pending.pop()
+        if (group := re.search(rb"(?<!\\)\{([^{},]*,[^{}]*)\}", line)) is None:
+            yield line
+            continue
+        for choice in group[1].split(b","):
+            pending.append(line[: group.start()] + choice + line[group.end() :])
+            if (room := room - len(pending[-1])) < 0:
+                raise ValueError("too many alternatives")
 
 
 def _translate(glob: bytes) -> bytes:

@@ -16,6 +16,9 @@ fn the_hint_about_an_ignored_file_has_lines_that_ship_it() {
 fn a_python_file_needs_no_interpreter_line() {
     let grid = Grid::shared();
     assert_eq!(grid.shell("echo 'print(6 * 7)' > answer.py; millgrid run answer.py").ok().stdout, "42\n");
+    let shipped = "mkdir -p app/src; cp answer.py app/src; echo 'import answer' > app/src/main.py
+        millgrid run --ship app app/src/main.py";
+    assert_eq!(grid.shell(shipped).ok().stdout, "42\n");
 }
 
 #[test]

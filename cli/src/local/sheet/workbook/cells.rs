@@ -11,9 +11,9 @@ use super::Parsed;
 use crate::local::sheet::layout;
 
 /// Cells of the rectangle that a sheet's values span.
-pub const MAX_CELLS: u64 = 20_000_000;
+const MAX_CELLS: u64 = 20_000_000;
 /// Bytes of the values of a sheet, counted for each cell that shows them.
-const MAX_TEXT_BYTES: u64 = 256 << 20;
+pub const MAX_TEXT_BYTES: u64 = 256 << 20;
 
 /// A row and a column, from 0.
 pub type Position = (u32, u32);
@@ -30,7 +30,8 @@ pub enum Doubt {
 /// A rectangle of cells with one value.
 pub struct Block {
     pub area: Dimensions,
-    text: Range<u32>,
+    /// The place of its value in the sheet's texts.
+    pub text: Range<u32>,
 }
 
 #[derive(Default)]

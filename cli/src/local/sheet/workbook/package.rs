@@ -8,7 +8,7 @@ use quick_xml::{
 };
 use zip::ZipArchive;
 
-use super::{Parsed, UNREADABLE};
+use super::{Parsed, UNREADABLE, cells::MAX_TEXT_BYTES};
 
 /// Bytes that a workbook of any size may unpack to.
 const UNPACKED_BYTES: u64 = 64 << 20;
@@ -23,9 +23,14 @@ impl<'b> Package<'b> {
         let mut archive = ZipArchive::new(Cursor::new(bytes)).map_err(|_| UNREADABLE)?;
         let limit = UNPACKED_BYTES.max(bytes.len() as u64 * MAX_COMPRESSION);
         let mut left = limit;
-        for index in 0..archive.len() {
+        let names: Vec<String> = archive.file_names().map(|name| name.unwrap_or_default().to_lowercase()).collect();
+        for (index, name) in names.iter().enumerate() {
             let part = archive.by_index(index).map_err(|_| UNREADABLE)?;
             let size = io::copy(&mut part.take(left + 1), &mut io::sink()).map_err(|_| UNREADABLE)?;
+            // Calamine holds these in memory.
+            if name.contains("sharedstrings") && size > MAX_TEXT_BYTES {
+                return Err(format!("its shared strings take more than {} MiB", MAX_TEXT_BYTES >> 20).into());
+            }
             left = left.checked_sub(size).ok_or_else(|| {
                 format!("it unpacks to more than {} MiB, the limit for a workbook of its size", limit >> 20)
             })?;

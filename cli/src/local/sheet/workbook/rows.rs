@@ -41,7 +41,9 @@ impl Rows {
         let mut merged = Size::default();
         for merge in &mut cells.merges {
             merge.end = (merge.end.0.min(end.0).max(merge.start.0), merge.end.1.min(end.1).max(merge.start.1));
-            merged.add(cells::count(*merge), 0)?;
+            let first = cells.blocks.binary_search_by_key(&merge.start, |block| block.area.start);
+            let (count, bytes) = (cells::count(*merge), first.map_or(0, |at| cells.blocks[at].text.len() as u64));
+            merged.add(count, count.saturating_mul(bytes))?;
         }
         let columns = left..end.1 + 1;
         Ok(Self { cells, shown: vec![None; columns.len()], columns, height: end.0 + 1, row: 0, next_block: 0 })
