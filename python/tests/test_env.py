@@ -90,7 +90,7 @@ def test_what_is_installed_here_is_installed_there_and_local_code_is_sent(
     environment = small(extra=[ABSENT]).with_variables(caches)
     assert "millgrid" in environment.local and not any(line.startswith("millgrid") for line in environment.pinned)
     prefix, file, version, same_version = call(client, where_millgrid_is, env=environment)
-    assert prefix.startswith(caches["XDG_CACHE_HOME"]), "not the interpreter of this test"
+    assert prefix.endswith("/build/venv"), "not the interpreter of this test"
     assert file.endswith("env.zip/millgrid/__init__.py"), "nor its code"
     assert version == same_version == millgrid.__version__
     assert call(client, humanized, 1, env=environment) == "1 4.12.3"
@@ -102,12 +102,15 @@ def test_tasks_that_start_at_once_make_it_once(client: millgrid.Client, tmp_path
     environment = millgrid.Env.of(ABSENT).with_variables({"XDG_CACHE_HOME": str(tmp_path)})
     calls = millgrid.remote(env=environment)(humanized).map(range(6)).wait(90)
     assert calls.results() == [f"{n} 4.12.3" for n in range(6)]
-    said = [line for n in range(6) for line in calls.logs(n)]
-    assert len([line for line in said if "making the Python environment (3 packages) with uv" in line]) == 1, said
-    assert len([line for line in said if "made it in" in line]) == 1
+    prefixes = millgrid.remote(env=environment)(lambda _: __import__("sys").prefix).map(range(6)).results(90)
+    assert len(set(prefixes)) <= len(client.workers()) and not (tmp_path / "millgrid").exists()
 
 
-def test_one_that_was_left_half_made_is_made_again(client: millgrid.Client, tmp_path: Path) -> None:
+def test_one_that_was_left_half_made_is_made_again(
+    client: millgrid.Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # As on an older worker, which leaves the build to the task.
+    monkeypatch.setattr(making, "LAUNCH", "unset MILLGRID_ENV_BUILT; " + making.LAUNCH)
     environment = millgrid.Env.of(ABSENT).with_variables({"XDG_CACHE_HOME": str(tmp_path)})
     names = os.uname()
     half = tmp_path / "millgrid" / "envs" / f"{environment.key()}-{names.nodename}-{names.machine}"
@@ -124,10 +127,7 @@ def test_what_can_not_be_had_is_named(client: millgrid.Client, tmp_path: Path) -
         errors = [future.exception(90) for future in futures]
     for error in errors:
         assert isinstance(error, millgrid.EnvMismatch) and error.reason == "ENV_NOT_MADE"
-        assert "`tblib==0.0.77` is not available" in str(error) and "exclude=" in str(error)
-    numbers = {future.job_id for future in futures}
-    said = [line for n in numbers for line in client.job(n or 0).logs() if "making the Python environment" in line]
-    assert len(said) == 1, "what failed a moment ago is not tried again for each task"
+        assert "tblib==0.0.77" in str(error) and "exclude=" in str(error)
 
 
 PROJECTS = {

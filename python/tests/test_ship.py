@@ -158,8 +158,8 @@ print(*env.modules)
 client = millgrid.Client()
 with client.executor(env=env) as executor:
     print(*executor.submit(outer).result(120))
-code = "import lazy, sys; print(lazy.NAME, sys.prefix.startswith(sys.argv[1]), __import__('os').getcwd())"
-job = client.submit([sys.executable, "-c", code, os.environ["CACHE"]], env=env, chdir="/usr")
+code = "import lazy, sys; print(lazy.NAME, sys.prefix.endswith(sys.argv[1]), __import__('os').getcwd())"
+job = client.submit([sys.executable, "-c", code, "/build/venv"], env=env, chdir="/usr")
 print(*job.wait(120).raise_for_status().logs(), end="")
 job = client.submit(["{index}"], array="7", script="python -c 'import lazy; print(lazy.NAME)'; echo $1", env=env)
 print(*job.wait(120).raise_for_status().logs(), sep="", end="")

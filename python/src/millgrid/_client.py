@@ -301,7 +301,7 @@ class Client:
         """Runs the past slots from `start` to `end`, both included and at most 1,000, one after another."""
         request = schedules.BackfillScheduleRequest(
             request_id=request_id(), name=name,
-            start_time=timestamp("start", start, past=True), end_time=timestamp("end", end, past=True),
+            start_time=timestamp("start", start, past=True), end_time=timestamp("end", end, past=True, end=True),
         )
         return Schedule.of(self._grid.call(BACKFILL_SCHEDULE, request))
 

@@ -22,9 +22,8 @@ NEEDED = ("cloudpickle", "tblib")
 class Env:
     """A Python environment on the workers: the option `env` of jobs, executors, remote functions and Dask clusters.
 
-    Made by `Env.current`, `Env.of` and `Env.venv`. An environment that is to be made is made once on each worker, by
-    the first task that needs it, with `uv` where the worker has it and else with pip; that task's time limit runs
-    meanwhile. One that no task used for two weeks is removed.
+    Made by `Env.current`, `Env.of` and `Env.venv`. Each worker builds an environment once, like that of
+    `requirements=`, before the first task that needs it starts. It uses `uv` if it has that, and otherwise pip.
     """
 
     #: Path of an interpreter that is there on the workers; empty: the environment is made.

@@ -27,11 +27,15 @@ class Rules:
         for spec in _specs(request):
             for name, rules, is_used in FIELDS:
                 if rules > self._followed and is_used(spec):
-                    followed = self._followed = ask()
-                    if followed < rules:
-                        message = f"the grid follows rules {followed}, and `{name}` needs {rules}"
-                        hint = "upgrade all coordinators, or submit the job without it"
-                        raise Conflict(message, hint=hint, reason="RULES_TOO_OLD", field=name)
+                    self.require(name, rules, ask, "upgrade all coordinators, or submit the job without it")
+
+    def require(self, name: str, rules: int, ask: Callable[[], int], hint: str) -> None:
+        """Raises `Conflict` unless the grid follows at least these rules."""
+        if rules > self._followed:
+            followed = self._followed = ask()
+            if followed < rules:
+                message = f"the grid follows rules {followed}, and `{name}` needs {rules}"
+                raise Conflict(message, hint=hint, reason="RULES_TOO_OLD", field=name)
 
 
 def _specs(request: Message) -> Iterable[jobs.JobSpec]:

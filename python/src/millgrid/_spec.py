@@ -7,6 +7,7 @@ import itertools
 import json
 import os
 import re
+import warnings
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from types import ModuleType
@@ -34,9 +35,10 @@ JobRefs = Union[JobRef, Sequence[JobRef]]
 
 @dataclass(frozen=True)
 class Output:
-    """The destination of outputs; `optional`: matches may be absent; `stream`: uploaded while the task runs."""
+    """The destination of outputs, by default the grid's place; `optional`: matches may be absent; `stream`: uploaded
+    while the task runs."""
 
-    prefix: str
+    prefix: str | None = None
     optional: bool = False
     stream: bool = False
 
@@ -131,6 +133,18 @@ class ProjectOptions(TypedDict, total=False):
     uv: bool
     #: Run in an environment with the packages of this requirements file.
     requirements: str | os.PathLike[str]
+    #: With `uv`: extras to install too.
+    extras: Sequence[str]
+    #: With `uv`: dependency groups to install too.
+    groups: Sequence[str]
+    #: With `uv`: the member of the workspace to install.
+    package: str
+    #: Run in the conda environment of this `environment.yml`.
+    conda: str | os.PathLike[str]
+    #: Run in the environment of the shipped directory's `pixi.lock` or `pixi.toml`.
+    pixi: bool
+    #: With `pixi`: the environment to use instead of the default one.
+    pixi_env: str
     #: Variables of the tasks, in which placeholders are replaced; or a Python environment, see `Env`.
     env: Env | Mapping[str, str]
     #: Paths in the task's directory, and what is put there: `s3://bucket/key`, `job:41/PATH`,
@@ -150,8 +164,9 @@ class Options(Needs, ImageOptions, ProjectOptions, NodeOptions, total=False):
     sweep: Mapping[str, Iterable[Any]]
     #: Pair the values of `sweep` instead of crossing them.
     zip: bool
-    #: Patterns for files or directories in the task's directory, and where these go: `s3://bucket/prefix/`.
-    outputs: Mapping[str, str | Output]
+    #: Patterns for files or directories in the task's directory, which the grid keeps for `Job.fetch`. A mapping gives
+    #: each its destination: `s3://bucket/prefix/`, or an `Output`.
+    outputs: Sequence[str] | Mapping[str, str | Output]
     #: `DIR` or `DIR:10m`: a folder of the task's that its next attempt gets back; saved every 5 min by default, and when
     #: the task is stopped.
     checkpoint: str
@@ -195,12 +210,7 @@ def build(command: Sequence[str] | str, options: Options, queue: str, store: Sto
     add_image(spec, options)
     add_nodes(spec, options)
     _tasks(spec, options, store)
-    for glob, output in options.get("outputs", {}).items():
-        to = output if isinstance(output, Output) else Output(output)
-        check_below(glob, "outputs")
-        if not re.match(r"s3://[^/]+", to.prefix):
-            raise refuse("outputs", f"`{to.prefix}` is not `s3://bucket/prefix/`", "e.g. 's3://lab/out/{job}/'")
-        spec.outputs.add(glob=glob, prefix=to.prefix, optional=to.optional, stream=to.stream)
+    _outputs(spec, options.get("outputs", {}))
     _resuming(spec, options)
     add_inputs(spec, options.get("inputs", {}), store, archives)
     _sweeps.warn_of_mistakes(spec, _check_placeholders(spec, scheduled))
@@ -315,6 +325,23 @@ def add_image(spec: jobs.JobSpec, options: Mapping[str, object]) -> None:
         if not isinstance(options[option], str):
             raise refuse(option, f"{options[option]!r} is no text")
         setattr(spec.image, field, options[option])
+
+
+def _outputs(spec: jobs.JobSpec, outputs: Sequence[str] | Mapping[str, str | Output]) -> None:
+    if not isinstance(outputs, Mapping):
+        globs = [os.fspath(one) for one in ([outputs] if isinstance(outputs, str | os.PathLike) else outputs)]
+        if wrong := next((glob for glob in globs if "://" in glob), None):
+            raise refuse("outputs", f"`{wrong}` is not a pattern", "for a destination, write {'out/': 's3://lab/{job}/'}")
+        outputs = dict.fromkeys(globs, Output())
+    for glob, output in outputs.items():
+        to = output if isinstance(output, Output) else Output(output)
+        check_below(glob, "outputs")
+        if to.prefix is not None and not re.match(r"s3://[^/]+", to.prefix):
+            raise refuse("outputs", f"`{to.prefix}` is not `s3://bucket/prefix/`", "e.g. 's3://lab/out/{job}/'")
+        if to.prefix and to.prefix.count("/") > 2 and to.prefix.endswith("/" + (name := glob.rpartition("/")[2])) and name:
+            message = f"`{to.prefix}` is a prefix, to which `{name}` is appended; write `{to.prefix.removesuffix(name)}`"
+            warnings.warn(message, stacklevel=4)
+        spec.outputs.add(glob=glob, prefix=to.prefix, optional=to.optional, stream=to.stream, to_grid=to.prefix is None)
 
 
 def _resuming(spec: jobs.JobSpec, options: Options) -> None:

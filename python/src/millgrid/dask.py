@@ -154,6 +154,7 @@ class MillgridCluster(SpecCluster):
         dashboard_address: Where the dashboard listens; the loopback alone with a loopback `host`.
         ship, uv, requirements, inputs: The workers' code, packages and data, as in `Client.submit`. Local files are
             read when the cluster is created.
+        extras, groups, package, conda, pixi, pixi_env: More choices of an environment, as in `Client.submit`.
         options: What jobs need besides: queue, labels, constraints, priority, gpus, scratch, ...; by `name` jobs
             and workers are called `NAME-0`, `NAME-1`, ...
     Raises:
@@ -185,6 +186,12 @@ class MillgridCluster(SpecCluster):
         ship: str | os.PathLike[str] | Sequence[str | os.PathLike[str] | ModuleType] = (),
         uv: bool = False,
         requirements: str | os.PathLike[str] | None = None,
+        extras: Sequence[str] = (),
+        groups: Sequence[str] = (),
+        package: str = "",
+        conda: str | os.PathLike[str] | None = None,
+        pixi: bool = False,
+        pixi_env: str = "",
         inputs: Inputs = (),
         **options: Unpack[Needs],
     ) -> None:
@@ -194,6 +201,9 @@ class MillgridCluster(SpecCluster):
         memory_bytes = int(dask.utils.parse_bytes(memory)) if memory is not None else 0
         self._needs = cast(Options, {"cpus": cores, "grace": GRACE, **options})
         self._needs.update({"env": env or {}, "ship": ship, "uv": uv, "inputs": inputs})
+        self._needs.update({"extras": extras, "groups": groups, "package": package, "pixi": pixi, "pixi_env": pixi_env})
+        if conda is not None:
+            self._needs["conda"] = conda
         if requirements is not None:
             self._needs["requirements"] = requirements
         if memory_bytes:

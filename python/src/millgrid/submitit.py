@@ -92,7 +92,7 @@ class _Followed:
             old, self._subscription = self._subscription, None
         if old is not None:
             old.close()
-        self.job.retry(index)
+        self.job._rerun(index)
 
     def _see(self, change: _watch.Change) -> None:
         with self._changed:

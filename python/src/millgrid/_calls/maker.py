@@ -1,4 +1,4 @@
-"""Makes the Python environment of a task on its worker, once, and goes on in it. It travels along, and stands alone.
+"""Makes an `Env` on a worker before release 0.3, once, and goes on in it. It travels along, and stands alone.
 
 Any Python from 3.8 on runs it, with interpreters to build upon as arguments. `MILLGRID_ENV_DIR` is where the
 environment belongs: environments can't be moved, so it is made there, and counts when the file `made` is in it. Its

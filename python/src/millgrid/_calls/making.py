@@ -11,6 +11,7 @@ from pathlib import Path
 
 from .._env import Env
 from .._files import Store, add_file
+from .._grammar import literal
 from .._wire import jobs
 
 #: Sets the environment's path. A home may be shared by images and by machines of different kinds, so that each has
@@ -22,6 +23,8 @@ DIRECTORY = (
 #: Starts the environment's interpreter; makes it before where it is not whole. What is needed for making lies beside
 #: the file that is run, or where the task starts.
 LAUNCH = (
+    'test -z "$MILLGRID_ENV_BUILT" || exec "$MILLGRID_ENV_BUILT/bin/python" -u "$MILLGRID_CALL_FILE"; '
+    # The rest is for workers before release 0.3, which don't build an `Env` themselves.
     f"{DIRECTORY}; "
     'e=$MILLGRID_ENV_DIR/bin/python; '
     # Only tasks make the environment, since people read their logs; a fork server waits until it is there.
@@ -36,14 +39,17 @@ LAUNCH = (
 FILE = "millgrid_env.py"
 
 
-def add(spec: jobs.JobSpec, environment: Env, store: Store) -> None:
-    """Adds the environment's lock, and the program that makes it."""
-    spec.env["MILLGRID_ENV"] = environment.key()
-    spec.env["MILLGRID_ENV_FILE"] = FILE
-    add_file(spec, FILE, source(), store)
-    add_file(spec, "call.lock", environment.lock(), store)
-    # A fork server is started by the same words as tasks, and needs the same files.
-    spec.fork_server.files.extend([FILE, "call.lock"])
+def add(spec: jobs.JobSpec, environment: Env, store: Store, folder: str = "") -> list[str]:
+    """Adds the environment's lock, and the program that makes it on older workers; returns their paths."""
+    maker, lock = folder + FILE, folder + "call.lock"
+    spec.env.update({"MILLGRID_ENV": environment.key(), "MILLGRID_ENV_FILE": maker, "MILLGRID_ENV_LOCK": lock})
+    if not spec.HasField("image"):
+        # This environment may have uv, which builds only on the interpreter that it was made from.
+        folders = map(os.path.dirname, (sys.executable, os.path.realpath(getattr(sys, "_base_executable", sys.executable))))
+        spec.env["MILLGRID_ENV_PATH"] = literal(":".join(folders))
+    add_file(spec, maker, source(), store)
+    add_file(spec, lock, environment.lock(), store)
+    return [maker, lock]
 
 
 def interpreters(*, in_image: bool) -> list[str]:

@@ -224,7 +224,8 @@ def make_spec(client: Client, function: Callable[..., Any], options: CallOptions
     spec.command.extend(["/bin/sh", "-c", literal(making.LAUNCH) if environment.is_made else _LAUNCH, "sh"])
     spec.command.extend(map(literal, wanted))
     if environment.is_made:
-        making.add(spec, environment, store)
+        # A fork server is started by the same words as tasks, and needs the same files.
+        spec.fork_server.files.extend(making.add(spec, environment, store))
     add_file(spec, _FILE, _source(), store)
     add_file(spec, support.FILE, support.archive(), store)
     spec.fork_server.files.extend([_FILE, support.FILE])

@@ -45,6 +45,10 @@ READERS = 8
 PLAIN_BYTES = 4 << 10
 #: The most reruns of a task whose result was lost with its worker.
 LOST_RETRIES = 3
+#: The beginning of a worker's message about an `Env` whose build has failed.
+NOT_BUILT = "can't build the Python environment of its `Env`"
+#: The length of the end of such a build's output that its error quotes, in characters.
+BUILD_TAIL = 800
 
 
 @dataclass(frozen=True)
@@ -104,6 +108,8 @@ def plain_answers(client: Client, task: jobs.Task, name: str) -> Answers | None:
 
 def answers(client: Client, task: jobs.Task, name: str, load: Callable[[bytes], Any] = pickle.loads) -> Answers:
     """The answers of an ended task's last attempt: told with its end, or else in its log."""
+    if task.cause == jobs.CAUSE_STAGE_IN and task.detail.startswith(NOT_BUILT):
+        return Answers(refused=Outcome(error=_not_built(client, task, name)))
     if task.HasField("answer"):
         data, lost = task.answer, 0
     else:
@@ -209,6 +215,16 @@ def _last_of(text: str) -> str:
     return next((line for line in behind if line.strip() and not line.startswith(" ")), "an exception")
 
 
+def _not_built(client: Client, task: jobs.Task, name: str) -> CallFailed:
+    """The error of a failed build. The installer's words come from the log, since they may hold secrets."""
+    try:
+        output, _ = _logs.whole(client._grid, task.job_id, task.index, task.attempt, jobs.LOG_STREAM_STDERR)
+    except MillgridError:
+        output = b""
+    tail = " ".join(output.decode(errors="replace").split())[-BUILD_TAIL:]
+    return _refused("environment", f"{task.detail}: {tail}" if tail else task.detail, name, task.worker)
+
+
 def _refused(word: str, text: str, name: str, worker: str) -> CallFailed:
     if word == "mismatch":
         hint = (
@@ -276,7 +292,7 @@ def outcomes(client: Client, job: Job, timeout: float | None = None) -> list[Out
             break
         # A result that died with its worker is made again.
         for index in lost:
-            job.retry(index)
+            job._rerun(index)
     gone = Outcome(error=ResultLost(f"a result of `{known.name}` died with its worker", reason="RESULT_LOST"))
     return [outcome for one in read for outcome in ([gone] if one is None else one)]
 
@@ -302,7 +318,7 @@ def as_they_come(client: Client, job: Job, timeout: float | None = None) -> Iter
             if found is None:
                 lost[task.index] = lost.get(task.index, 0) + 1
                 if lost[task.index] <= LOST_RETRIES and not known.spec.at_most_once:
-                    job.retry(task.index)  # Its new end is told by the watch.
+                    job._rerun(task.index)  # Its new end is told by the watch.
                     return
                 text = f"a result of `{known.name}` died with its worker"
                 found = [Outcome(error=ResultLost(text, reason="RESULT_LOST"))]

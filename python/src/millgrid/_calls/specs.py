@@ -31,7 +31,7 @@ class Specs:
         self._client = client
         self._options = options
         # Jobs with files that travel along are made anew each time: the files may have changed.
-        self._keeps = not any(map(options.get, ("ship", "inputs", "requirements"))) and not isinstance(options.get("env"), Env)
+        self._keeps = not any(map(options.get, ("ship", "inputs", "requirements", "conda"))) and not isinstance(options.get("env"), Env)
         self._kept: dict[tuple[object, ...], tuple[float, jobs.JobSpec]] = {}
 
     def make(self, function: Callable[..., Any], *, alone: bool, name: str) -> jobs.JobSpec:

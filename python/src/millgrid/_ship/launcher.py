@@ -15,14 +15,16 @@ from .project import Project
 
 #: The directory, in the task's own, of the launcher's files.
 _OWN = ".millgrid"
-#: Builds the environment if it is missing. The launcher of functions does that, and runs an empty file for a call.
+#: Builds the environment on an older worker. The launcher of functions does that, and runs an empty file for a call.
 _BUILD = """\
+if test -z "$MILLGRID_ENV_BUILT"; then
 said=$(MILLGRID_CALL_FILE=/dev/null /bin/sh -c {launch} sh {interpreters}) || {{
   case $said in '* refused mismatch '*) echo "millgrid: ${{said#*mismatch }}" >&2;; esac
   exit 127
 }}
 {directory}
 export VIRTUAL_ENV="$MILLGRID_ENV_DIR" PATH="$MILLGRID_ENV_DIR/bin:$PATH"
+fi
 """
 _ACTIVATE = """\
 test -x {python} || {{ echo "millgrid: this worker has no "{python} >&2; exit 127; }}
@@ -37,10 +39,7 @@ def wrap(spec: jobs.JobSpec, project: Project, archives: Archives, store: Store)
         spec.command[0] = "python"
     lines = []
     if env.is_made:
-        spec.env["MILLGRID_ENV"] = env.key()
-        spec.env["MILLGRID_ENV_FILE"] = f"{_OWN}/{making.FILE}"
-        add_file(spec, f"{_OWN}/{making.FILE}", making.source(), store)
-        add_file(spec, f"{_OWN}/call.lock", env.lock(), store)
+        making.add(spec, env, store, f"{_OWN}/")
         interpreters = shlex.join(making.interpreters(in_image=spec.HasField("image")))
         launch = shlex.quote(making.LAUNCH)
         lines.append(_BUILD.format(launch=launch, interpreters=interpreters, directory=making.DIRECTORY))

@@ -1,18 +1,19 @@
-"""The options `ship`, `uv` and `requirements`, which programs, functions and Dask workers share."""
+"""The option `ship` and those that choose an environment, which programs, functions and Dask workers share."""
 
 from __future__ import annotations
 
 import os
 import sys
+import warnings
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-from .. import _archive
+from .. import _archive, _manifests
 from .._env import Env
-from .._files import Store, add_file
+from .._files import MAX_LOCAL_FILE_BYTES, Store, add_file
 from .._grammar import refuse
 from .._wire import jobs
 from .archives import Archives
@@ -34,6 +35,12 @@ class Project:
     variables: Mapping[str, str]
     uv: bool
     requirements: Path | None
+    extras: tuple[str, ...]
+    groups: tuple[str, ...]
+    package: str
+    conda: Path | None
+    #: The name of the pixi environment; empty without `pixi`.
+    pixi: str
 
     @classmethod
     def of(cls, options: Mapping[str, Any]) -> Project:
@@ -50,6 +57,15 @@ class Project:
             raise refuse("requirements", f"{listed!r} is not the path of a requirements file", hint)
         if not isinstance(uv := options.get("uv", False), bool):
             raise refuse("uv", f"{uv!r} is not a bool", "write `ship='.', uv=True`")
+        if not isinstance(pixi := options.get("pixi", False), bool):
+            raise refuse(
+                "pixi", f"{pixi!r} is not a bool", "write `pixi=True`, and name an environment with `pixi_env=`"
+            )
+        if not isinstance(conda := options.get("conda"), str | os.PathLike | None):
+            raise refuse("conda", f"{conda!r} is not the path of a file", "write `conda='environment.yml'`")
+        for name, tool in (("extras", "uv"), ("groups", "uv"), ("package", "uv"), ("pixi_env", "pixi")):
+            if options.get(name) and not options.get(tool):
+                raise refuse(name, f"it selects a part of a {tool} project", f"use it with `{tool}=True`")
         is_directory = isinstance(ship, str | os.PathLike)
         if is_directory and not os.fspath(ship):
             raise refuse("ship", "the path is empty", "write `ship='.'` for the current directory")
@@ -60,17 +76,26 @@ class Project:
             variables=env.variables if isinstance(env, Env) else env,
             uv=uv,
             requirements=None if listed is None else Path(listed).absolute(),
+            extras=_names("extras", options.get("extras") or ()),
+            groups=_names("groups", options.get("groups") or ()),
+            package=_name("package", options.get("package") or ""),
+            conda=None if conda is None else Path(conda).absolute(),
+            pixi=_name("pixi_env", options.get("pixi_env") or "default") if pixi else "",
         )
         chosen = {
             "env": project.env and (project.env.is_made or project.env.python),
             "uv": uv,
             "requirements": listed,
+            "conda": conda,
+            "pixi": pixi,
             "python": options.get("python"),
         }
         if len(given := [name for name, value in chosen.items() if value]) > 1:
             raise refuse(given[1], f"`{given[0]}` already chooses the Python environment", "give one of the two")
         if uv and not (project.directory and (project.directory / "pyproject.toml").is_file()):
             raise refuse("uv", "it needs a shipped directory with a `pyproject.toml`", "add `ship='path/to/project'`")
+        if pixi and not project.directory:
+            raise refuse("pixi", "there is no project to build", "add `ship='path/to/project'`")
         if project.directory is not None and options.get("chdir"):
             raise refuse("chdir", "tasks start in their copy of the shipped directory", "give `ship` or `chdir`")
         return project
@@ -78,32 +103,56 @@ class Project:
     @property
     def is_built_by_worker(self) -> bool:
         """Whether the worker builds an environment before the task starts, and puts its `python` on the PATH."""
-        return self.uv or self.requirements is not None
+        return bool(self.uv or self.requirements or self.conda or self.pixi)
 
     def add_to(self, spec: jobs.JobSpec, archives: Archives, store: Store, *, same_python: bool) -> None:
-        """Adds the directory, and the environment of `uv` or `requirements`.
+        """Adds the directory, and the environment that its files define.
 
         Args:
             same_python: The environment needs this interpreter's minor version, because tasks exchange pickles with it.
         """
-        if self.requirements is not None:
-            self._add_requirements(spec, self.requirements, store)
         if self.is_built_by_worker:
-            spec.python_environment.SetInParent()
-            spec.python_environment.python = "{}.{}".format(*sys.version_info[:2]) if same_python else ""
+            for warning in self._add_environment(spec, store):
+                warnings.warn(warning, stacklevel=4)
+        if same_python and (self.uv or self.requirements):
+            spec.python_environment.python = "{}.{}".format(*sys.version_info[:2])
         if self.directory is not None:
             archives.add_project(spec, self.directory)
 
-    def _add_requirements(self, spec: jobs.JobSpec, file: Path, store: Store) -> None:
+    def _add_environment(self, spec: jobs.JobSpec, store: Store) -> list[str]:
+        """Returns warnings."""
+        wanted, notes = spec.python_environment, list[str]()
+        wanted.SetInParent()
+        wanted.extras.extend(self.extras)
+        wanted.groups.extend(self.groups)
+        wanted.package, wanted.pixi = self.package, self.pixi
+        if self.requirements:
+            wanted.requirements = self._place(spec, "requirements", self.requirements, _REQUIREMENTS, store)
+            notes += _manifests.listed(self.requirements, wanted.requirements, self.directory)
+        elif self.conda:
+            # The name tells micromamba the file's format.
+            wanted.conda = self._place(spec, "conda", self.conda, f".millgrid/{self.conda.name}", store)
+            notes += _manifests.listed(self.conda, wanted.conda, self.directory)
+        elif self.directory:
+            notes += (_manifests.pixi if self.pixi else _manifests.uv)(self.directory.resolve())
+        if (self.conda or self.pixi) and spec.resources.gpus and "CONDA_OVERRIDE_CUDA" not in spec.env:
+            hint = "name the driver's version, e.g. `env={'CONDA_OVERRIDE_CUDA': '12.8'}`"
+            notes.append(f"a build may not see the GPUs, and then finds no packages for CUDA; {hint}")
+        return notes
+
+    def _place(self, spec: jobs.JobSpec, option: str, file: Path, elsewhere: str, store: Store) -> str:
+        """The path of a file in a task's directory. One that isn't part of the project is sent to `elsewhere`."""
         try:
             content = file.read_bytes()
         except OSError as error:
-            raise refuse("requirements", f"can't read `{file}`: {error.strerror}") from error
+            raise refuse(option, f"can't read `{file}`: {error.strerror}") from error
         # In the project it keeps its place, so that `-r base.txt` and `-e .` work.
         inside = self.inside(str(file))
-        if inside is None:
-            add_file(spec, _REQUIREMENTS, content, store)
-        spec.python_environment.requirements = inside or _REQUIREMENTS
+        # It is sent by itself too, since the project's rules may leave it out.
+        is_input = any(one.path == inside for one in spec.files)
+        if inside is None or (len(content) <= MAX_LOCAL_FILE_BYTES and not is_input):
+            add_file(spec, inside or elsewhere, content, store)
+        return inside or elsewhere
 
     def inside(self, path: str) -> str | None:
         """A local path relative to the shipped directory; none if it is elsewhere."""
@@ -118,6 +167,17 @@ class Project:
                 raise refuse("ship", f"there is no `{path}`", "name a module, a package or a folder of Python code")
             files.update(_archive.below(path))
         return _archive.pack(files)
+
+
+def _names(option: str, value: object) -> tuple[str, ...]:
+    listed = value.split(",") if isinstance(value, str) else value if isinstance(value, Iterable) else [value]
+    return tuple(_name(option, one) for one in listed)
+
+
+def _name(option: str, value: object) -> str:
+    if not isinstance(value, str):
+        raise refuse(option, f"{value!r} is not a name", "give a string")
+    return value
 
 
 def _module_paths(ship: object) -> tuple[Path, ...]:
