@@ -33,6 +33,7 @@ macro_rules! allow {
                     $(<v1::$read as Unary>::PATH => Box::pin(self.unary("", decode::<v1::$read>(message)?)).await,)*
                     $(<v1::$write as Unary>::PATH => {
                         self.check_writable()?;
+                        check_same_code(path, &message)?;
                         let mut request: v1::$write = decode(message)?;
                         if request.request_id.is_empty() {
                             request.request_id = client::request_id();
@@ -54,7 +55,7 @@ allow! {
     reads:
         GetCallerRequest GetClusterStatusRequest ListBackupsRequest GetHistoryRequest
         GetJobRequest ListJobsRequest ListTasksRequest ListOutputsRequest ListProgressRequest ExplainJobRequest
-        GetQueueRequest ListQueuesRequest ListLicensesRequest GetFairShareRequest
+        ListResultsRequest GetQueueRequest ListQueuesRequest ListLicensesRequest GetFairShareRequest
         GetPoolRequest ListPoolsRequest GetWorkerRequest ListWorkersRequest
         GetScheduleRequest ListSchedulesRequest
         CountJobsRequest GetTaskMapRequest GetTimelineRequest GetJobUsageRequest GetFlowRequest GetSeriesRequest;
@@ -104,6 +105,16 @@ impl Call {
         // The send fails only if the socket has closed, which also ends this task.
         let _ = self.replies.send((self.number, reply)).await;
     }
+}
+
+/// Refuses a retry with a new project, image or environment, each of which could run any code.
+fn check_same_code(path: &str, message: &Bytes) -> Result<(), CallError> {
+    if path == v1::RetryJobRequest::PATH && decode::<v1::RetryJobRequest>(message.clone())?.change.is_some() {
+        let message = "the dashboard may not change a job's project, image or environment";
+        let reason = proto::ErrorReason::MethodNotAllowed;
+        return Err(CallError::new(Code::PermissionDenied, reason, message, "use `millgrid retry`"));
+    }
+    Ok(())
 }
 
 fn decode<R: Wire>(message: Bytes) -> Result<R, CallError> {

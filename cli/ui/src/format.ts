@@ -31,6 +31,9 @@ export function bytes(value: number | bigint): string {
 
 export const mebibytes = (value: number | bigint) => bytes(Number(value) * 2 ** 20);
 
+/** A value for `--mem`. */
+export const memoryOption = (mib: number) => (mib % 1024 ? `${mib}M` : `${mib / 1024}G`);
+
 /** An amount in the currency of the pools' prices, which the grid doesn't know. Small amounts keep their digits. */
 export function money(amount: number): string {
   const digits = amount > 0 && amount < 0.01 ? 4 : 2;

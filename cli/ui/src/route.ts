@@ -26,7 +26,7 @@ function decode(segment: string): string {
   }
 }
 
-/** A link to a view. Every link is made here, so none can leave the dashboard. */
+/** A link to a view. Every such link is made here, so none can leave the dashboard. */
 export function href(path: (string | bigint)[], parameters: Parameters = {}): string {
   const pairs = Object.entries(parameters).map(([name, value]) => [name, String(value ?? "")]);
   const query = new URLSearchParams(pairs.filter(([, value]) => value !== "")).toString();

@@ -2,7 +2,9 @@
 
 import { execFileSync } from "node:child_process";
 import { expect, test } from "@playwright/test";
+import { FrameDecoder } from "../src/logs/call-frames";
 import { Lines, LineWriter, MAX_LINES } from "../src/logs/lines";
+import { compareValues, parseFilter, parseRow } from "../src/rows";
 import { shellWords } from "../src/shell-words";
 
 test("a shell splits a command into the words that it was made of", () => {
@@ -35,4 +37,36 @@ test("the oldest lines of a long log are dropped", () => {
   expect(all.length).toBeLessThanOrEqual(MAX_LINES);
   expect(all.length + dropped).toBe(3 * MAX_LINES + 1);
   expect(all.at(-1)).toMatchObject({ text: "last", number: 3 * MAX_LINES + 1 });
+});
+
+test("the frames of Python calls become sentences, and other lines stay", () => {
+  const long = "A".repeat(70_000);
+  const bytes = new TextEncoder().encode(
+    `0 ok ${long}\nwrote 1 2\n1 raised gAQ=\n* refused mismatch no python3\n${long}\nend 2 0.25\nall ok`,
+  );
+  for (const size of [7, bytes.length]) {
+    const decoder = new FrameDecoder("f");
+    const parts = [];
+    for (let start = 0; start < bytes.length; start += size)
+      parts.push(decoder.translate(bytes.subarray(start, start + size), false));
+    expect(
+      Buffer.concat([...parts, decoder.translate(new Uint8Array(), true)])
+        .toString()
+        .split("\n"),
+    ).toEqual([
+      "call 1 of `f` raised an exception",
+      "`f` can't run: no python3",
+      long,
+      "2 calls of `f` ended after 0.250 s",
+      "all ok",
+    ]);
+  }
+});
+
+test("parameters are compared as numbers where they are numbers", () => {
+  const ordered = ["-2", "1e-3", "0.02", "0.1", "9007199254740992", "9007199254740993", "s2", "s10"];
+  expect(ordered.toReversed().sort(compareValues)).toEqual(ordered);
+  const holds = (filter: string) => parseFilter(filter)(parseRow('{"lr":0.001,"model":"Big net","id":"s1"}'));
+  expect(["", "lr=1e-3", "lr <= 0.001 big", 'model="Big net"', "lr!=1"].filter((text) => !holds(text))).toEqual([]);
+  expect(["lr<0.001", "model=Big", "id=s01", "seed=1", "big small"].filter(holds)).toEqual([]);
 });

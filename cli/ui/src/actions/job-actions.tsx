@@ -4,25 +4,22 @@ import { JobService } from "@proto/jobs_pb";
 import { useState } from "preact/hooks";
 import { call } from "../grid/calls";
 import { useCaller } from "../grid/caller";
-import { Toggle } from "../parts/fields";
 import { Icon, type IconName } from "../parts/icon";
 import type { Selection } from "../parts/selection";
-import { hasEnded, jobHasEnded } from "../states";
-import { Confirm, type Step } from "./confirm";
-import { describe, having, ranges, selector, type Target } from "./targets";
-
-interface DialogProps {
-  targets: Target[];
-  onClose: (done: boolean) => void;
-}
+import { hasEnded, jobHasEnded, total } from "../states";
+import { Confirm } from "./confirm";
+import { Retry } from "./retry";
+import { describe, type DialogProps, having, ranges, selector, steps, type Target } from "./targets";
 
 const MAX_REASON_LENGTH = 256;
 
 const unfinished = (targets: Target[]) => having(targets, (state) => !hasEnded(state));
 
-/** Of a job that is still running, only failures are worth a retry. */
+/** Of a job that is still running, only failed and skipped tasks are worth a retry. */
 const retriable = (targets: Target[]) =>
-  having(targets, hasEnded).filter(({ job, tasks }) => tasks ?? (jobHasEnded(job) || job.tasks?.failed));
+  having(targets, hasEnded).filter(
+    ({ job, tasks }) => tasks ?? (jobHasEnded(job) || total(job.tasks, ["failed", "skipped"])),
+  );
 
 const ACTIONS = [
   { verb: "Retry", icon: "retry", Form: Retry, narrow: retriable },
@@ -83,10 +80,6 @@ export function SelectionBar<T>({ selection, targets }: { selection: Selection<T
   );
 }
 
-function steps(targets: Target[], run: (jobId: bigint, target: Target) => Promise<unknown>): Step[] {
-  return targets.map((target) => ({ name: `Job ${target.job.id}`, run: () => run(target.job.id, target) }));
-}
-
 function Cancel({ targets, onClose }: DialogProps) {
   const [reason, setReason] = useState("");
   // As a word of its own, a reason that starts with a dash would be taken for an option.
@@ -112,27 +105,6 @@ function Cancel({ targets, onClose }: DialogProps) {
           onInput={({ currentTarget }) => setReason(currentTarget.value)}
         />
       </label>
-    </Confirm>
-  );
-}
-
-function Retry({ targets: all, onClose }: DialogProps) {
-  const failed = having(all, (state) => state === "failed");
-  const [failedOnly, setFailedOnly] = useState(failed.length > 0);
-  // A skipped job can be retried only after the jobs that it depends on, which have lower ids.
-  const targets = (failedOnly ? failed : all).toSorted((one, other) => Number(one.job.id - other.job.id));
-  return (
-    <Confirm
-      title={`Retry ${describe(targets)}?`}
-      verb={`Retry ${describe(targets)}`}
-      words={["retry", ...targets.map(selector), ...(failedOnly ? ["--failed"] : [])]}
-      steps={steps(targets, (jobId, target) =>
-        call(JobService.method.retryJob, { jobId, ranges: ranges(target), failedOnly }),
-      )}
-      onClose={onClose}
-    >
-      <p>{failedOnly ? "Failed tasks run again." : "All finished tasks run again, including those that succeeded."}</p>
-      {failed.length > 0 && <Toggle label="Only failed tasks" checked={failedOnly} onChange={setFailedOnly} />}
     </Confirm>
   );
 }

@@ -3,11 +3,21 @@
 import type { Job, Task } from "@proto/jobs_pb";
 import { counted } from "../format";
 import { STATES, type State, taskState, total } from "../states";
+import type { Step } from "./confirm";
 
 /** A whole job, or some of its tasks. */
 export interface Target {
   job: Job;
   tasks?: Task[];
+}
+
+export interface DialogProps {
+  targets: Target[];
+  onClose: (done: boolean) => void;
+}
+
+export function steps(targets: Target[], run: (jobId: bigint, target: Target) => Promise<unknown>): Step[] {
+  return targets.map((target) => ({ name: `Job ${target.job.id}`, run: () => run(target.job.id, target) }));
 }
 
 /** Narrows targets to those with a task in one of `states`. */
@@ -20,7 +30,7 @@ export function having(targets: Target[], wanted: (state: State) => boolean): Ta
 /** The runs of consecutive indexes; none for a whole job. */
 export function ranges({ tasks = [] }: Target): { first: bigint; last: bigint }[] {
   const runs: { first: bigint; last: bigint }[] = [];
-  for (const { index } of tasks) {
+  for (const { index } of tasks.toSorted((one, other) => Number(one.index - other.index))) {
     const run = runs.at(-1);
     if (run?.last === index - 1n) run.last = index;
     else runs.push({ first: index, last: index });

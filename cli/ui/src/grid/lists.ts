@@ -3,9 +3,11 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import { JobService, type ListJobsRequestSchema, type ListTasksRequestSchema } from "@proto/jobs_pb";
 import { QueueService } from "@proto/queues_pb";
+import type { ListResultsRequestSchema, ResultFile } from "@proto/results_pb";
 import { ScheduleService } from "@proto/schedules_pb";
 import { WorkerService } from "@proto/workers_pb";
 import { call } from "./calls";
+import { Code, GridError } from "./errors";
 import { keyOf, type Options, useLoad } from "./query";
 
 export interface Page<T> {
@@ -15,7 +17,7 @@ export interface Page<T> {
 }
 
 export const PAGE_SIZE = 100;
-const MAX_ITEMS = 10_000;
+export const MAX_ITEMS = 10_000;
 const MAX_CALLS = 25;
 
 /** The grid bounds the work of one call, so a page may be short or empty although more items follow. */
@@ -55,6 +57,28 @@ export function useTasks(request: Plain<MessageInitShape<typeof ListTasksRequest
       return { items: page.tasks, next: page.nextPageToken };
     });
   return useLoad(`page ${keyOf(method, request)}`, load, options);
+}
+
+export type ListedFile = Omit<Plain<ResultFile>, "downloadUrl"> & { downloadUrl?: string };
+
+/** A URL for a download is valid for ten minutes, so the list is read again well before that. */
+export function useResults(request: Plain<MessageInitShape<typeof ListResultsRequestSchema>> | undefined, every = 60) {
+  const method = JobService.method.listResults;
+  const load = (signal: AbortSignal) =>
+    fill<ListedFile>(PAGE_SIZE, request?.pageToken ?? "", async ({ pageToken }) => {
+      try {
+        const page = await call(method, { ...request, pageToken }, signal);
+        return { items: page.files, next: page.nextPageToken };
+      } catch (error) {
+        // An older grid answers an unknown method with one of these codes.
+        const { code } = GridError.from(error);
+        if (request?.failed || (code !== Code.unimplemented && code !== Code.permissionDenied)) throw error;
+      }
+      const page = await call(JobService.method.listOutputs, { ...request, pageToken }, signal);
+      if (page.stored.length > 0) throw new Error("there are too many outputs; `millgrid job outputs` lists them");
+      return { items: page.objects, next: page.nextPageToken };
+    });
+  return useLoad(request && `page ${keyOf(method, request)}`, load, { every });
 }
 
 export function useWorkers() {

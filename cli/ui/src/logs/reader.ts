@@ -4,16 +4,20 @@ import { JobService } from "@proto/jobs_pb";
 import { LogStream, type ReadLogsResponse } from "@proto/streams_pb";
 import { bytes } from "../format";
 import { stream } from "../grid/calls";
+import { FrameDecoder } from "./call-frames";
 import { type Lines, LineWriter } from "./lines";
 
 export interface Source {
   jobId: bigint;
   index: bigint;
   attempt: number;
+  /** The Python function that the task calls, whose frames are shown in words. */
+  called?: string;
 }
 
 interface Position {
   writer: LineWriter;
+  frames?: FrameDecoder;
   /** The offset of the next byte. Until the first message, a negative one counts from the end. */
   offset: bigint;
   /** The read began in the middle of a line, which is skipped. */
@@ -40,6 +44,7 @@ export class LogReader {
       inLine: false,
     });
     this.stdout = position("stdout");
+    if (source.called !== undefined) this.stdout.frames = new FrameDecoder(source.called);
     this.stderr = position("stderr");
   }
 
@@ -54,7 +59,7 @@ export class LogReader {
     return stream(JobService.method.readLogs, request, receive, signal);
   }
 
-  private take({ stream, offset, data, lostBytes }: ReadLogsResponse): void {
+  private take({ stream, offset, data, lostBytes, end: isLast }: ReadLogsResponse): void {
     const position = stream === LogStream.STDERR ? this.stderr : this.stdout;
     if (position.offset < 0n) {
       this.skippedBytes += offset;
@@ -64,10 +69,12 @@ export class LogReader {
     if (offset > position.offset) position.writer.note(`${bytes(offset - position.offset)} are missing here`);
     let fresh = data.subarray(Math.max(Number(position.offset - offset), 0));
     if (position.inLine && fresh.length > 0) {
-      fresh = fresh.subarray(fresh.indexOf(NEWLINE) + 1);
-      position.inLine = false;
+      const start = fresh.indexOf(NEWLINE) + 1;
+      // The middle of a long line is worth showing, but that of a frame is not.
+      position.inLine = start === 0 && position.frames !== undefined;
+      fresh = fresh.subarray(position.inLine ? fresh.length : start);
     }
-    position.writer.write(fresh);
+    position.writer.write(position.frames?.translate(fresh, isLast) ?? fresh);
     const end = offset + BigInt(data.length) + lostBytes;
     if (end <= position.offset) return;
     position.offset = end;

@@ -1,7 +1,6 @@
 // What stands in place of data: loading, empty, denied and failed.
 
 import type { ComponentChildren } from "preact";
-import { capitalized } from "../format";
 import { Code, type GridError } from "../grid/errors";
 import type { Answer } from "../grid/query";
 import { Icon, type IconName } from "./icon";
@@ -26,9 +25,9 @@ export function Loading() {
   );
 }
 
-/** A message of the grid, whose `quoted` parts are commands and names. */
+/** A message of the grid, whose `quoted` parts are commands and names. It keeps its case: it may begin with a path. */
 export function Sentence({ text }: { text: string }) {
-  const parts = capitalized(text).split("`");
+  const parts = text.split("`");
   return <>{parts.map((part, position) => (position % 2 ? <code key={position}>{part}</code> : part))}</>;
 }
 

@@ -1,5 +1,6 @@
 import type { ComponentChildren } from "preact";
-import { navigate } from "../route";
+import { hrefWith, navigate, parameter } from "../route";
+import { Icon } from "./icon";
 import type { Selection } from "./selection";
 
 export interface Column<T> {
@@ -7,6 +8,8 @@ export interface Column<T> {
   cell: (row: T) => ComponentChildren;
   /** `number` aligns right, `grow` takes spare width and cuts its text, and `optional` goes on a narrow screen. */
   class?: string;
+  /** Makes the heading a link that sets the URL's `sort` to this key, or to `-KEY` for descending order. */
+  sort?: string;
 }
 
 interface Props<T> {
@@ -44,10 +47,8 @@ export function Table<T>({ label, columns, rows, id, href, current, selection }:
                 </label>
               </th>
             )}
-            {shown.map((column) => (
-              <th key={column.title} class={column.class}>
-                {column.title}
-              </th>
+            {shown.map((column, position) => (
+              <Heading key={position} column={column} />
             ))}
           </tr>
         </thead>
@@ -70,8 +71,8 @@ export function Table<T>({ label, columns, rows, id, href, current, selection }:
                   </label>
                 </td>
               )}
-              {shown.map((column) => (
-                <td key={column.title} class={column.class}>
+              {shown.map((column, position) => (
+                <td key={position} class={column.class}>
                   {column.cell(row)}
                 </td>
               ))}
@@ -80,5 +81,19 @@ export function Table<T>({ label, columns, rows, id, href, current, selection }:
         </tbody>
       </table>
     </div>
+  );
+}
+
+function Heading<T>({ column: { title, sort, class: kind } }: { column: Column<T> }) {
+  if (!sort) return <th class={kind}>{title}</th>;
+  const order = parameter("sort") === sort ? "ascending" : parameter("sort") === `-${sort}` ? "descending" : undefined;
+  const next = order ? { ascending: `-${sort}`, descending: undefined }[order] : sort;
+  return (
+    <th class={kind} aria-sort={order}>
+      <a class="sort" href={hrefWith({ sort: next, page: undefined })} title={`Sort by ${title}`}>
+        <span class="cut">{title}</span>
+        {order && <Icon name={order === "ascending" ? "up" : "down"} />}
+      </a>
+    </th>
   );
 }

@@ -38,7 +38,7 @@ export function Shortcuts() {
     <>
       <button
         type="button"
-        class="plain"
+        class="plain shortcuts-button"
         aria-label="Keyboard shortcuts"
         title="Keyboard shortcuts"
         onClick={() => setOpen(true)}

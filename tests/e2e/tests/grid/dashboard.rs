@@ -154,6 +154,8 @@ fn only_the_holder_of_a_link_gets_in_and_only_to_the_allowed_methods() {
     assert_eq!(tab.call(v1::SubmitJobRequest::default()).unwrap_err(), "METHOD_NOT_ALLOWED");
     assert_eq!(tab.call(v1::CreateTokenRequest::default()).unwrap_err(), "METHOD_NOT_ALLOWED");
     assert_eq!(tab.call(cancel).unwrap().cancelled, 1);
+    let retry = v1::RetryJobRequest { job_id, change: Some(v1::JobChange::default()), ..Default::default() };
+    assert_eq!(tab.call(retry).unwrap_err(), "METHOD_NOT_ALLOWED");
     let taken = ui.address.rsplit(':').next().unwrap();
     grid.millgrid(["ui", "--no-browser", "--port", taken]).complains(&["can't listen", "--port"]);
 }

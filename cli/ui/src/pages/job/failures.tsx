@@ -1,24 +1,32 @@
 // A job's failed tasks by cause, with their rows and the end of a log.
 
-import type { FailureGroup, Job } from "@proto/jobs_pb";
-import { useState } from "preact/hooks";
+import { type FailureGroup, type Job, TaskState } from "@proto/jobs_pb";
+import { Cause } from "@proto/spec_pb";
+import { useMemo, useState } from "preact/hooks";
 import { capitalized, count, counted } from "../../format";
 import { useCaller } from "../../grid/caller";
-import { useTasks } from "../../grid/lists";
+import { MAX_ITEMS, useTasks } from "../../grid/lists";
+import { calledFunction } from "../../logs/call-frames";
 import { LogExcerpt } from "../../logs/excerpt";
 import { Badge } from "../../parts/badges";
 import { Card } from "../../parts/layout";
 import { Sentence } from "../../parts/placeholders";
 import { href, taskHref } from "../../route";
+import { commonValues, parseRow, type Row, sharedValues } from "../../rows";
 import { outcome } from "../../states";
 import { RowSummary } from "../task/row";
+import { WrittenFiles } from "./results";
 
 const SHOWN_GROUPS = 4;
 const SHOWN_TASKS = 3;
+const COMPARED_FAILURES = 1000;
 
 export function Failures({ job, excerpts }: { job: Job; excerpts: boolean }) {
   const [showAll, setShowAll] = useState(false);
-  const groups = job.failures.toSorted((one, other) => Number(other.count - one.count));
+  // Nodes that were only stopped because of another come last.
+  const rank = (group: FailureGroup) => (group.cause === Cause.GANG ? 0 : Number(group.count));
+  const groups = job.failures.toSorted((one, other) => rank(other) - rank(one));
+  const compares = useCaller().mayRead(job) && job.spec?.array?.rows !== undefined;
   const all = <a href={href(["jobs", job.id, "tasks"], { state: "failed" })}>All failed tasks</a>;
   return (
     <Card
@@ -27,6 +35,7 @@ export function Failures({ job, excerpts }: { job: Job; excerpts: boolean }) {
       controls={all}
       flush
     >
+      {compares && <SharedByFailures job={job} />}
       {groups.slice(0, showAll ? undefined : SHOWN_GROUPS).map((group, position) => (
         <Group key={outcome(group)} job={job} group={group} detailed={position < SHOWN_GROUPS} excerpt={excerpts} />
       ))}
@@ -38,6 +47,32 @@ export function Failures({ job, excerpts }: { job: Job; excerpts: boolean }) {
         </div>
       )}
     </Card>
+  );
+}
+
+function useRows(job: Job, state: TaskState, pageSize: number): Row[] {
+  const { data } = useTasks({ jobId: job.id, states: [state], rows: true, pageSize }, { every: 30 });
+  return useMemo(() => data?.items.map((task) => parseRow(task.row)) ?? [], [data]);
+}
+
+function SharedByFailures({ job }: { job: Job }) {
+  const failed = useRows(job, TaskState.FAILED, COMPARED_FAILURES);
+  // Without a value to look for, no success is read.
+  const succeeded = useRows(job, TaskState.SUCCEEDED, commonValues(failed).length > 0 ? MAX_ITEMS : 0);
+  const shared = job.tasks ? sharedValues(failed, succeeded, job.tasks) : [];
+  if (shared.length === 0) return null;
+  return (
+    <div class="failure shared">
+      {shared.map(({ before, term, after }) => (
+        <p key={term}>
+          {before}
+          <a href={href(["jobs", job.id, "tasks"], { where: term })}>
+            <bdi>{term.length > 80 ? `${term.slice(0, 80)}…` : term}</bdi>
+          </a>
+          {after}
+        </p>
+      ))}
+    </div>
   );
 }
 
@@ -76,8 +111,11 @@ function Samples({ job, indexes, excerpt }: { job: Job; indexes: bigint[]; excer
   const readable = useCaller().mayRead(job);
   return (
     <>
+      {first && <WrittenFiles job={job} task={first} />}
       {excerpt && readable && first && first.attempt > 0 && (
-        <LogExcerpt source={{ jobId: job.id, index: first.index, attempt: first.attempt }} />
+        <LogExcerpt
+          source={{ jobId: job.id, index: first.index, attempt: first.attempt, called: calledFunction(job) }}
+        />
       )}
       <ul class="samples">
         {indexes.map((index) => {

@@ -2,6 +2,7 @@
 
 import type { Job } from "@proto/jobs_pb";
 import { useTasks } from "../../grid/lists";
+import { calledFunction } from "../../logs/call-frames";
 import { LogViewer } from "../../logs/viewer";
 import { Omission, Problem } from "../../parts/placeholders";
 import { parameter, replaceParameters } from "../../route";
@@ -19,7 +20,7 @@ export function JobLogs({ job }: { job: Job }) {
   const chosen = chosenAttempt(latest);
   const sources = tasks
     ?.filter((task) => task.attempt >= (chosen ?? 1))
-    .map(({ index, attempt }) => ({ jobId: job.id, index, attempt: chosen ?? attempt }));
+    .map(({ index, attempt }) => ({ jobId: job.id, index, attempt: chosen ?? attempt, called: calledFunction(job) }));
   const noun = job.nodes ? "Nodes" : "Tasks";
   const obstacle = !ranges ? <BadIndexes /> : answer.error && <Problem error={answer.error} />;
   return (

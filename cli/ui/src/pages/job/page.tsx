@@ -1,14 +1,16 @@
 // A job: its state at the top, and its details in tabs.
 
-import { type Job, JobService } from "@proto/jobs_pb";
+import { type Job, JobService, type Progress } from "@proto/jobs_pb";
 import { JobActions } from "../../actions/job-actions";
-import { cost, count, counted, percent, resources, span } from "../../format";
+import { cost, count, counted, mebibytes, percent, resources, span } from "../../format";
+import { useProgress } from "../../grid/load";
 import { useQuery } from "../../grid/query";
+import { calledFunction } from "../../logs/call-frames";
 import { Elapsed, JobBadge, Labels, When } from "../../parts/badges";
 import { StateBar } from "../../parts/bars";
 import { Card, Choices, Facts, PageHeader } from "../../parts/layout";
 import { Loaded } from "../../parts/placeholders";
-import { href, taskHref } from "../../route";
+import { href, jobHref, taskHref } from "../../route";
 import { shellWords } from "../../shell-words";
 import { ended, jobHasEnded, jobState, outcome, STATES, total } from "../../states";
 import { FlowGraph } from "../flow/graph";
@@ -16,6 +18,8 @@ import { labelHref } from "../jobs/table";
 import { TimelineCard } from "../timeline/card";
 import { JobLogs } from "./logs";
 import { Overview } from "./overview";
+import { Results } from "./results";
+import { describeRevision } from "./revisions";
 import { Spec } from "./spec";
 import { Tasks } from "./tasks";
 
@@ -23,6 +27,7 @@ const TABS = [
   { path: undefined, title: "Overview", View: Overview },
   { path: "tasks", title: "Tasks", View: Tasks },
   { path: "logs", title: "Logs", View: JobLogs },
+  { path: "results", title: "Results", View: Results },
   { path: "timeline", title: "Timeline", View: ({ job }: { job: Job }) => <TimelineCard jobId={job.id} /> },
   { path: "flow", title: "Flow", View: FlowGraph },
   { path: "spec", title: "Spec", View: Spec },
@@ -69,14 +74,25 @@ export function JobPage({ id, tab }: { id: bigint; tab: string | undefined }) {
   );
 }
 
+/** The progress that tasks have reported themselves. */
+export function reported(progress: Progress | undefined): string {
+  const { done = 0n, total = 0n, message } = progress ?? {};
+  return [total > 0n && `${count(done)} of ${count(total)}`, message].filter(Boolean).join(" · ");
+}
+
+function inUse({ usage }: Progress): string {
+  const sum = (field: "cpuMilli" | "memoryMib") => usage.reduce((sum, task) => sum + Number(task[field]), 0);
+  const tasks = usage.length > 1 ? `, by ${counted(usage.length, "task")}` : "";
+  return usage.length > 0 ? `${(sum("cpuMilli") / 1000).toFixed(2)} CPUs, ${mebibytes(sum("memoryMib"))}${tasks}` : "";
+}
+
 function Summary({ job }: { job: Job }) {
-  const running = jobState(job.state) === "running";
-  const reports = useQuery(JobService.method.listProgress, running ? { jobIds: [job.id] } : undefined, { every: 5 });
-  const report = reports.data?.progress[0];
-  const reported = report && [report.total > 0n && `${count(report.done)} of ${count(report.total)}`, report.message];
+  const progress = useProgress(jobState(job.state) === "running", job.id);
+  const called = calledFunction(job);
+  const revision = job.revisions.at(-1);
   const whole = job.taskCount === 1n || job.nodes > 0;
   const { parent, failedNode } = job;
-  const command = job.spec?.script.length === 0 && shellWords(job.spec.command);
+  const command = called ?? (job.spec?.script.length ? "(script) " : "") + shellWords(job.spec?.command ?? []);
   const lost = job.lostCpuSeconds >= 1 ? `, ${span(job.lostCpuSeconds)} of CPU time lost` : "";
   return (
     <Card>
@@ -106,12 +122,20 @@ function Summary({ job }: { job: Job }) {
               failedNode !== undefined && <a href={taskHref(job.id, BigInt(failedNode))}>node {failedNode}</a>,
             ],
             ["Evictions", job.evictions > 0n && `${count(job.evictions)}${lost}`],
-            ["Reused", job.reusedTasks > 0n && counted(job.reusedTasks, "task")],
+            [
+              "Reused",
+              job.reusedTasks > 0n && (
+                <a href={jobHref(job.reusedJobId)} title="The newest job whose outputs were reused">
+                  {counted(job.reusedTasks, "task")}
+                </a>
+              ),
+            ],
             ["Publishing", job.publishing > 0n && counted(job.publishing, "task")],
             ["Estimated cost", job.costNanos !== undefined && cost(job.costNanos)],
             [job.nodes ? "Each node" : "Each task", resources(job.spec?.resources)],
+            ["In use now", progress && inUse(progress)],
             [
-              "Command",
+              called === undefined ? "Command" : "Python function",
               command && (
                 <code class="cut" title={command}>
                   {command}
@@ -119,9 +143,19 @@ function Summary({ job }: { job: Job }) {
               ),
             ],
             ["Reason", job.reason],
-            ["Reported progress", reported?.filter(Boolean).join(" · ")],
+            ["Reported progress", reported(progress)],
+            [
+              "Revision",
+              revision && <a href={href(["jobs", job.id, "spec"])}>{describeRevision(job, revision.number)}</a>,
+            ],
           ]}
         />
+        {job.overwrittenOutputs > 0n && (
+          <p class="ink tone-warning">
+            Tasks of this job have overwritten {counted(job.overwrittenOutputs, "output")} of each other, for example
+            tasks {job.overwritingIndexes.join(" and ")}. Put <code>{"{index}"}</code> in the destination.
+          </p>
+        )}
         {job.taskCount > 1n && (
           <div class="job-progress">
             <StateBar counts={job.tasks} />

@@ -1,18 +1,20 @@
-// A job as it was submitted.
+// A job's command and settings.
 
 import type { Duration } from "@bufbuild/protobuf/wkt";
 import type { Job } from "@proto/jobs_pb";
-import { type Constraint, type JobSpec, Launch } from "@proto/spec_pb";
+import { type Constraint, type JobSpec, Launch, type PythonEnvironment } from "@proto/spec_pb";
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 import { bytes, count, dateTime, milliseconds, resources, seconds, span } from "../../format";
 import { useCaller } from "../../grid/caller";
+import { calledFunction } from "../../logs/call-frames";
 import { Command, Copyable } from "../../parts/command";
 import { Card, Facts } from "../../parts/layout";
 import { Empty } from "../../parts/placeholders";
 import { jobHref } from "../../route";
 import { shellWords } from "../../shell-words";
 import { condition } from "../flow/model";
+import { Revisions } from "./revisions";
 
 const MAX_LISTED = 100;
 
@@ -20,29 +22,39 @@ export function Spec({ job }: { job: Job }) {
   const { spec } = job;
   const readable = useCaller().mayRead(job);
   if (!spec) return <Empty title="The grid no longer has this job's spec" />;
+  const called = calledFunction(job);
   return (
-    <div class="columns">
-      <div class="stack">
-        <Card title="Command">
-          <div class="stack">
-            {spec.command.length > 0 && <Copyable text={shellWords(spec.command)} />}
-            {spec.script.length > 0 && <pre class="excerpt script">{new TextDecoder().decode(spec.script)}</pre>}
-            {spec.command.length + spec.script.length === 0 && (
-              <p class="muted">{spec.image ? "The image's own command." : "A script, which you may not read."}</p>
-            )}
-          </div>
+    <>
+      <Revisions job={job} />
+      <div class="columns">
+        <div class="stack">
+          {called !== undefined ? (
+            <Card title="Python function">
+              <code>{called}</code>
+            </Card>
+          ) : (
+            <Card title="Command">
+              <div class="stack">
+                {spec.command.length > 0 && <Copyable text={shellWords(spec.command)} />}
+                {spec.script.length > 0 && <pre class="excerpt script">{new TextDecoder().decode(spec.script)}</pre>}
+                {spec.command.length + spec.script.length === 0 && (
+                  <p class="muted">{spec.image ? "The image's own command." : "A script, which you may not read."}</p>
+                )}
+              </div>
+            </Card>
+          )}
+          <Environment spec={spec} readable={readable} />
+          {readable && (
+            <Card title="As a job file">
+              <Command words={["job", "export", `${job.id}`]} />
+            </Card>
+          )}
+        </div>
+        <Card title="Settings">
+          <Settings spec={spec} isCall={called !== undefined} />
         </Card>
-        <Environment spec={spec} readable={readable} />
-        {readable && (
-          <Card title="As a job file">
-            <Command words={["job", "export", `${job.id}`]} />
-          </Card>
-        )}
       </div>
-      <Card title="Settings">
-        <Settings spec={spec} />
-      </Card>
-    </div>
+    </>
   );
 }
 
@@ -66,7 +78,22 @@ function constraint({ label, orLabels, values, negated, preferred }: Constraint)
   return preferred ? `${text} (preferred)` : text;
 }
 
-function Settings({ spec }: { spec: JobSpec }) {
+function packages({ requirements, conda, pixi, python, extras, groups, package: member }: PythonEnvironment): string {
+  const named = Object.entries({
+    requirements,
+    conda,
+    pixi,
+    python,
+    member,
+    extras: extras.join(),
+    groups: groups.join(),
+  });
+  const parts = named.filter(([, value]) => value).map((pair) => pair.join(" "));
+  return (requirements || conda || pixi ? parts : ["uv project", ...parts]).join("; ");
+}
+
+/** The files and outputs of a call are mostly the Python package's own, and are left out. */
+function Settings({ spec, isCall }: { spec: JobSpec; isCall: boolean }) {
   const time = (duration: Duration | undefined) => seconds(duration) > 0 && span(seconds(duration));
   const start = milliseconds(spec.notBefore);
   const indexes = spec.array?.ranges.map(({ first, last, step }) =>
@@ -97,13 +124,17 @@ function Settings({ spec }: { spec: JobSpec }) {
         ["Retries", spec.atMostOnce ? "none; runs at most once" : (spec.retry?.retries ?? 0)],
         ["Checkpoint", spec.checkpoint?.path],
         ["Image", spec.image?.reference],
+        ["Packages", spec.pythonEnvironment && packages(spec.pythonEnvironment)],
         ["Directory", spec.chdir],
         ["Constraints", list(spec.constraints.map(constraint))],
         ["Licenses", list(Object.entries(spec.licenses).map(([name, seats]) => `${name} × ${seats}`))],
         ["Inputs", list(spec.inputs.map(({ source, path }) => `${source} → ${path}`))],
-        ["Files", list(spec.files.map(({ path, blob }) => `${path} (${bytes(blob?.size ?? 0)})`))],
+        ["Files", !isCall && list(spec.files.map(({ path, blob }) => `${path} (${bytes(blob?.size ?? 0)})`))],
         ["Archives", list(spec.archives.map(({ path, size }) => `${path} (${bytes(size)})`))],
-        ["Outputs", list(spec.outputs.map(({ glob, prefix }) => `${glob} → ${prefix}`))],
+        [
+          "Outputs",
+          !isCall && list(spec.outputs.map(({ glob, prefix, toGrid }) => `${glob} → ${toGrid ? "the grid" : prefix}`)),
+        ],
         ["Reuses outputs", spec.reuse && "yes"],
       ]}
     />
@@ -114,7 +145,8 @@ function Settings({ spec }: { spec: JobSpec }) {
 function Environment({ spec, readable }: { spec: JobSpec; readable: boolean }) {
   const [shown, setShown] = useState(false);
   const secrets = Object.entries(spec.secrets).map(([name, source]) => [name, `secret ${source}`] as const);
-  const variables = [...Object.entries(spec.env), ...secrets].sort(([one], [other]) => one.localeCompare(other));
+  const own = Object.entries(spec.env).filter(([name]) => !name.startsWith("MILLGRID_CALL"));
+  const variables = [...own, ...secrets].sort(([one], [other]) => one.localeCompare(other));
   if (variables.length === 0) return null;
   const toggle = readable && (
     <button type="button" onClick={() => setShown(!shown)}>

@@ -2,13 +2,16 @@
 
 import { type Distribution, InsightService } from "@proto/insights_pb";
 import type { Job } from "@proto/jobs_pb";
-import { counted, DASH, measured, mebibytes, percent, seconds } from "../../format";
+import { counted, DASH, measured, mebibytes, memoryOption, percent, seconds } from "../../format";
 import { useQuery } from "../../grid/query";
 import { Meter } from "../../parts/bars";
 import { Card } from "../../parts/layout";
 import { Empty, Loaded, Omission } from "../../parts/placeholders";
 import { type Column, Table } from "../../parts/table";
 import { taskHref } from "../../route";
+
+/** Advice leaves this much room above the most that was used. */
+const MARGIN = 1.25;
 
 interface Row {
   name: string;
@@ -71,12 +74,36 @@ export function Usage({ job }: { job: Job }) {
                   several && { title: "Distribution, from 0 to the highest", cell: (row) => <Histogram {...row} /> },
                 ]}
               />
+              <Advice job={job} cpus={time.max >= 1 ? cpus.max : undefined} memoryMib={maxMemoryMib.max} />
               {truncated && <Omission>Only the first tasks of this job are measured.</Omission>}
             </>
           )
         }
       </Loaded>
     </Card>
+  );
+}
+
+/** Advises less where half would do, as `millgrid show` does. A failed task may have stopped before its peak. */
+function Advice({ job, cpus = Infinity, memoryMib }: { job: Job; cpus?: number; memoryMib: number }) {
+  const asked = job.spec?.resources;
+  if (!asked || job.failures.length > 0 || job.spec?.alternatives.length) return null;
+  const enoughCpus = Math.max(Math.ceil(cpus * MARGIN), 1);
+  const needed = Math.max(memoryMib * MARGIN, 64);
+  const enoughMib = needed > 1024 ? Math.ceil(needed / 1024) * 1024 : 2 ** Math.ceil(Math.log2(needed));
+  return (
+    <>
+      {enoughCpus * 2000 <= asked.cpuMilli && (
+        <Omission>
+          <code>--cpus {enoughCpus}</code> would do.
+        </Omission>
+      )}
+      {memoryMib > 0 && enoughMib * 2 <= asked.memoryMib && (
+        <Omission>
+          <code>--mem {memoryOption(enoughMib)}</code> would do for one process.
+        </Omission>
+      )}
+    </>
   );
 }
 

@@ -1,5 +1,6 @@
 import { SeriesMetric, SeriesScope } from "@proto/insights_pb";
 import { count, DASH, money, span } from "../../format";
+import { useBacklog } from "../../grid/load";
 import { findSeries, HOUR, useSeries } from "../../grid/series";
 import { Stat } from "../../parts/layout";
 import { Sparkline } from "../../parts/sparkline";
@@ -19,11 +20,18 @@ export function GridLoad() {
     );
   };
   const of = (metric: SeriesMetric) => set && `of ${count(current(metric) ?? 0)}`;
+  const { queued, waiting } = useBacklog()(current(SeriesMetric.QUEUED_TASKS) ?? 0);
   const idle = current(SeriesMetric.IDLE_COST_PER_HOUR);
   return (
     <div class="stats">
       {stat("Running tasks", SeriesMetric.RUNNING_TASKS, count, "running")}
-      {stat("Queued tasks", SeriesMetric.QUEUED_TASKS, count, "cancelled")}
+      {stat(
+        "Queued tasks",
+        SeriesMetric.QUEUED_TASKS,
+        () => count(queued),
+        "cancelled",
+        waiting ? `and ${count(waiting)} waiting` : undefined,
+      )}
       {stat("Oldest wait", SeriesMetric.OLDEST_WAIT_SECONDS, span, "warning")}
       {stat("CPUs in use", SeriesMetric.USED_CPUS, count, "running", of(SeriesMetric.TOTAL_CPUS))}
       {(current(SeriesMetric.TOTAL_GPUS) ?? 0) > 0 &&

@@ -2,6 +2,7 @@
 
 import { Placement, type Queue, type QueueLimits, QueueService } from "@proto/queues_pb";
 import { count, cpus, DASH, mebibytes, percent, resources, seconds, span, words } from "../../format";
+import { useBacklog } from "../../grid/load";
 import { useQuery } from "../../grid/query";
 import { Card, Facts } from "../../parts/layout";
 import { Empty, Loaded } from "../../parts/placeholders";
@@ -74,6 +75,7 @@ function Settings({ queue }: { queue: Queue }) {
 }
 
 function Owners({ queue }: { queue: Queue }) {
+  const split = useBacklog(queue.name);
   if (queue.uses.length === 0) return <Empty title="No unfinished tasks that you may see" />;
   const quota = (owner: string) => limits(queue.quotas.find((quota) => quota.owner === owner)?.limits);
   return (
@@ -92,7 +94,8 @@ function Owners({ queue }: { queue: Queue }) {
           ),
         },
         { title: "Running", class: "number", cell: (use) => count(use.running) },
-        { title: "Queued", class: "number", cell: (use) => count(use.queued) },
+        { title: "Queued", class: "number", cell: (use) => count(split(use.queued, use.owner).queued) },
+        { title: "Waiting", class: "number", cell: (use) => count(split(use.queued, use.owner).waiting) },
         { title: "CPUs", class: "number", cell: (use) => cpus(use.cpuMilli) },
         { title: "Memory", class: "number", cell: (use) => mebibytes(use.memoryMib) },
         queue.uses.some((use) => use.gpus > 0n) && { title: "GPUs", class: "number", cell: (use) => count(use.gpus) },

@@ -4,6 +4,7 @@ import { SeriesMetric, SeriesScope } from "@proto/insights_pb";
 import { type License, type Queue, QueueService } from "@proto/queues_pb";
 import { compact, count, DASH, percent, span } from "../../format";
 import { useQueues } from "../../grid/lists";
+import { useBacklog } from "../../grid/load";
 import { useQuery } from "../../grid/query";
 import { findSeries, useSeries } from "../../grid/series";
 import { Badge } from "../../parts/badges";
@@ -50,8 +51,8 @@ function Charts({ name }: { name: string | undefined }) {
     <div class="charts">
       <TimeChart
         {...whole}
-        title="Queued tasks"
-        lines={[{ metric: SeriesMetric.QUEUED_TASKS, label: "Queued", tone: "cancelled" }]}
+        title="Queued and waiting tasks"
+        lines={[{ metric: SeriesMetric.QUEUED_TASKS, label: "Tasks", tone: "cancelled" }]}
       />
       <TimeChart
         {...whole}
@@ -75,6 +76,7 @@ function Charts({ name }: { name: string | undefined }) {
 
 function QueueTable({ queues, current }: { queues: Queue[]; current: string | undefined }) {
   const set = useSeries(SeriesScope.QUEUE, "", chosenWindow(), SPARKLINE_POINTS).data;
+  const split = useBacklog();
   const { items, next } = pageOf(queues);
   const link = (queue: Queue) => href(["queues", queue.name], { window: parameter("window"), page: parameter("page") });
   const name = (queue: Queue) => (
@@ -110,8 +112,9 @@ function QueueTable({ queues, current }: { queues: Queue[]; current: string | un
         columns={[
           { title: "Name", class: "grow", cell: name },
           { title: "Running", class: "number", cell: (queue) => count(queue.running) },
-          { title: "Queued", class: "number", cell: (queue) => count(queue.queued) },
-          { title: "Queued over time", class: "optional", cell: trend },
+          { title: "Queued", class: "number", cell: (queue) => count(split(queue.queued, queue.name).queued) },
+          { title: "Waiting", class: "number", cell: (queue) => count(split(queue.queued, queue.name).waiting) },
+          { title: "Both over time", class: "optional", cell: trend },
           { title: "Oldest wait", class: "number", cell: wait },
           { title: "Share", cell: ({ share }) => <Meter fraction={share}>{percent(share)}</Meter> },
           { title: "Weight", class: "number", cell: (queue) => count(queue.weight) },

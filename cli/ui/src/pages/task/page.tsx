@@ -1,25 +1,27 @@
 // One task: its result, its row and its log.
 
-import { type Job, JobService, type Task } from "@proto/jobs_pb";
+import { type Attempt, type Job, JobService, type Task } from "@proto/jobs_pb";
 import { JobActions } from "../../actions/job-actions";
-import { bytes, capitalized, measured, mebibytes } from "../../format";
+import { capitalized, cpus, measured, mebibytes, seconds, span } from "../../format";
 import { useCaller } from "../../grid/caller";
+import { useProgress } from "../../grid/load";
 import { useQuery } from "../../grid/query";
+import { calledFunction } from "../../logs/call-frames";
 import { LogViewer } from "../../logs/viewer";
 import { When } from "../../parts/badges";
 import { Command } from "../../parts/command";
 import { Card, Facts, PageHeader } from "../../parts/layout";
-import { Loaded, Omission, Sentence } from "../../parts/placeholders";
+import { Loaded, Sentence } from "../../parts/placeholders";
 import { Table } from "../../parts/table";
 import { href, hrefWith, jobHref } from "../../route";
 import { outcome, taskState } from "../../states";
-import { useJob } from "../job/page";
+import { reported, useJob } from "../job/page";
+import { hasResults, TaskFiles, WrittenFiles } from "../job/results";
+import { describeRevision, findRevision } from "../job/revisions";
 import { WhyWaiting } from "../job/why";
 import { AttemptSelect, chosenAttempt } from "./attempt-select";
-import { RunBadge, runColumns, RunTime, WorkerLink } from "./columns";
+import { RunBadge, runColumns, RunTime, usageOf, WorkerLink } from "./columns";
 import { RowFacts } from "./row";
-
-const MAX_OUTPUTS = 100;
 
 export function TaskPage({ jobId, index }: { jobId: bigint; index: bigint }) {
   const job = useJob(jobId).data;
@@ -48,13 +50,19 @@ function Details({ job, task }: { job: Job | undefined; task: Task }) {
   const state = taskState(task.state);
   const { mayRead } = useCaller();
   const attempt = chosenAttempt(task.attempt) ?? task.attempt;
-  const ofRequested = job?.spec?.resources?.memoryMib ? ` of ${mebibytes(job.spec.resources.memoryMib)}` : "";
+  const progress = useProgress(state === "running", jobId, index);
+  const live = progress?.usage.find((usage) => usage.index === index);
+  const used = usageOf(task, live);
+  const { resources, timeLimit } = findRevision(job, task.revision) ?? job?.spec ?? {};
+  const of = (limit: number | bigint | undefined, format: (limit: number) => string) =>
+    limit ? ` of ${format(Number(limit))}` : "";
+  const showsFiles = job && hasResults(job) && mayRead(job);
   const logs = ["logs", `${jobId}.${index}`, ...(attempt === task.attempt ? [] : ["--attempt", `${attempt}`])];
   return (
     <>
       {job && (state === "queued" || state === "waiting") && <WhyWaiting job={job} index={index} />}
       <div class="with-side">
-        <LogViewer sources={attempt > 0 ? [{ jobId, index, attempt }] : []}>
+        <LogViewer sources={job && (attempt > 0 ? [{ jobId, index, attempt, called: calledFunction(job) }] : [])}>
           <AttemptSelect latest={task.attempt} />
         </LogViewer>
         <div class="stack">
@@ -75,13 +83,31 @@ function Details({ job, task }: { job: Job | undefined; task: Task }) {
                   ["Worker", task.worker && <WorkerLink name={task.worker} />],
                   ["Attempts", task.attempt],
                   ["Started", task.startTime && <When time={task.startTime} />],
-                  ["Run time", task.startTime && <RunTime run={task} />],
+                  [
+                    "Run time",
+                    task.startTime && (
+                      <>
+                        <RunTime run={task} />
+                        {of(seconds(timeLimit), span)}
+                      </>
+                    ),
+                  ],
                   ["CPU time", task.seconds > 0 && measured(task.cpuSeconds)],
-                  ["Memory", task.maxMemoryMib > 0n && mebibytes(task.maxMemoryMib) + ofRequested],
+                  [
+                    live ? "CPUs now" : "CPUs",
+                    used.cpus !== undefined && used.cpus.toFixed(2) + of(resources?.cpuMilli, cpus),
+                  ],
+                  [
+                    live ? "Memory now" : "Memory",
+                    used.memory !== undefined && mebibytes(used.memory) + of(resources?.memoryMib, mebibytes),
+                  ],
+                  ["Progress", reported(progress)],
+                  ["Revision", task.attempt > 0 && describeRevision(job, task.revision)],
                   ["Image", task.imageDigest],
                   ["Outputs", task.publishing && "being published"],
                 ]}
               />
+              {job && <WrittenFiles job={job} task={task} />}
               {job && mayRead(job) && <Command words={logs} />}
             </div>
           </Card>
@@ -104,42 +130,17 @@ function Details({ job, task }: { job: Job | undefined; task: Task }) {
                   </a>
                 ),
               },
-              ...runColumns,
+              ...runColumns<Attempt>(() => live),
+              Boolean(job?.revisions.length) && {
+                title: "Revision",
+                cell: ({ revision }) => describeRevision(job, revision),
+              },
             ]}
           />
         </Card>
       )}
-      {job?.spec && job.spec.outputs.length > 0 && state === "succeeded" && mayRead(job) && <Outputs task={task} />}
+      {showsFiles && state === "succeeded" && <TaskFiles task={task} failed={false} />}
+      {showsFiles && (state === "failed" || task.attempt > 1) && <TaskFiles key={state} task={task} failed />}
     </>
-  );
-}
-
-function Outputs({ task: { jobId, index } }: { task: Task }) {
-  const request = { jobId, ranges: [{ first: index, last: index }] };
-  const answer = useQuery(JobService.method.listOutputs, request, { every: 60 });
-  return (
-    <Card title="Outputs" flush>
-      <Loaded answer={answer}>
-        {({ objects, stored }) => (
-          <>
-            <Table
-              label="Outputs"
-              rows={objects.slice(0, MAX_OUTPUTS)}
-              id={({ url }) => url}
-              columns={[
-                { title: "File", cell: ({ path }) => <span class="cut">{path}</span> },
-                { title: "Object", class: "grow", cell: ({ url }) => <code class="cut">{url}</code> },
-                { title: "Size", class: "number", cell: ({ size }) => bytes(size) },
-              ]}
-            />
-            {(stored.length > 0 || objects.length > MAX_OUTPUTS) && (
-              <Omission>
-                There are more outputs. <code>{`millgrid job outputs ${jobId}`}</code> lists them all.
-              </Omission>
-            )}
-          </>
-        )}
-      </Loaded>
-    </Card>
   );
 }
