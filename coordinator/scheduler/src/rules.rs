@@ -220,6 +220,9 @@ impl Step<'_> {
         if raise.version == Feature::Reservations.since() {
             self.state.migrate_reservations();
         }
+        if raise.version == Feature::ResultsLabel.since() {
+            self.state.expect_upgraded_workers();
+        }
         Outcome::Nothing
     }
 }

@@ -225,7 +225,7 @@ calls! {
     // Jobs that the caller may not see are left out, as in any list.
     ListProgress(asked)   Clients LeaderRead Permission::AnyRole => progress.list(context.state(), sessions, &asker, &asked);
     CancelJob(asked)      Owners Write Permission::stop(asked.job_id) => requests::cancel(context, &asker, asked);
-    RetryJob(asked)       Editors Write Permission::change(asked.job_id) => requests::retry(context, specs, &asker, asked);
+    RetryJob(asked)       Editors Write Permission::change(asked.job_id) => revisions::retry(context, specs, &asker, asked);
     RequeueJob(asked)     Editors Write Permission::change(asked.job_id) => requests::requeue(context, &asker, asked);
     HoldJob(asked)        Owners Write Permission::stop(asked.job_id) => requests::set_hold(&asker, asked.request_id, asked.job_id, true);
     ReleaseJob(asked)     Editors Write Permission::change(asked.job_id) =>

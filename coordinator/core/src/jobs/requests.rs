@@ -2,10 +2,9 @@
 
 use bytes::Bytes;
 use proto::{
-    ErrorReason,
     internal::{
         Caller, CancelTasks, JobSubmission, JobSubmissions, PutBlob, Refusal, RemoveJob, Request, RequeueTasks,
-        RetryTasks, SetHold, SubmitJobs, command::Command, dependency::On,
+        SetHold, SubmitJobs, command::Command, dependency::On,
     },
     ranges::{Effort, Unselected},
     v1::{self, IndexRange},
@@ -17,11 +16,10 @@ use crate::{
     auth::authorization::{Action, Permission, Rights},
     calls::CallOrigin,
     core::context::Context,
-    jobs::{archives, rate_limit::SubmitRateLimiter, revisions, steps, submission},
+    jobs::{archives, rate_limit::SubmitRateLimiter, steps, submission},
     limits,
     raft::{consistency::ConsistencyChecker, proposals::Waiter},
     refusal::{self, invalid},
-    workers::grants::Specs,
 };
 
 /// A submit of one job.
@@ -188,48 +186,6 @@ pub(crate) fn cancel(
     Ok(Command::CancelTasks(CancelTasks { request: stamp, job_id, tasks, reason, cascade, max_grace_ms }))
 }
 
-pub(crate) fn retry(
-    context: &Context,
-    specs: &mut Specs,
-    asker: &CallOrigin,
-    mut request: v1::RetryJobRequest,
-) -> Result<Command, Refusal> {
-    if let Some(changed) = &request.resources {
-        let now = context.state().needs(request.job_id).map(|(resources, _)| resources).unwrap_or_default();
-        let pick = |new: u64, old: u64| if new == 0 { old } else { new };
-        let resources = v1::Resources {
-            cpu_milli: pick(changed.cpu_milli, now.cpu_milli),
-            memory_mib: pick(changed.memory_mib, now.memory_mib),
-            gpus: if changed.gpus == 0 { now.gpus } else { changed.gpus },
-            scratch_gib: pick(changed.scratch_gib, now.scratch_gib),
-        };
-        submission::check_feasible(context, Some(&resources), &[])?;
-    }
-    if specs.takes_input(context.state(), request.job_id) {
-        let message = format!("the standard input of job {} is gone", request.job_id);
-        let hint = "run it again, with its input";
-        return Err(refusal::refusal(refusal::Code::FailedPrecondition, ErrorReason::InputGone, message, hint));
-    }
-    let stamp = stamp(asker, &mut request, |request| &mut request.request_id);
-    let tasks = selected(context.state(), request.job_id, &request.ranges)?;
-    let change = match request.change {
-        // The rules refuse the retry of a job in the history.
-        Some(change) if context.state().gone(request.job_id).is_none() => {
-            revisions::admit(context, asker, request.job_id, change)?
-        }
-        _ => None,
-    };
-    Ok(Command::RetryTasks(RetryTasks {
-        request: stamp,
-        job_id: request.job_id,
-        tasks,
-        failed_only: request.failed_only,
-        resources: request.resources,
-        time_limit_ms: submission::duration_ms(request.time_limit.as_ref(), "time_limit")?,
-        change,
-    }))
-}
-
 pub(crate) fn requeue(context: &Context, asker: &CallOrigin, asked: v1::RequeueJobRequest) -> Result<Command, Refusal> {
     let tasks = selected(context.state(), asked.job_id, &asked.ranges)?;
     // Without this marker, the content would equal that of a cancel or a retry.
@@ -239,7 +195,11 @@ pub(crate) fn requeue(context: &Context, asker: &CallOrigin, asked: v1::RequeueJ
 }
 
 /// The ordinals of a selection. A job that isn't in the state yet may be in an entry on its way: the rules say then.
-fn selected(state: &State, job: u64, ranges: &[IndexRange]) -> Result<Vec<proto::internal::OrdinalRange>, Refusal> {
+pub(crate) fn selected(
+    state: &State,
+    job: u64,
+    ranges: &[IndexRange],
+) -> Result<Vec<proto::internal::OrdinalRange>, Refusal> {
     // A job in the history can't be changed, so the selection doesn't matter: the rules give the answer.
     if ranges.is_empty() || state.gone(job).is_some() {
         return Ok(Vec::new());

@@ -1,4 +1,4 @@
-//! A retry's change of what a job runs, and the list of a job's revisions.
+//! Retries, which may change what a job runs, and the list of a job's revisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,10 +6,10 @@ use proto::{
     ErrorReason,
     archives::PROJECT_PATH,
     image::{Location, Reference},
-    internal::{Refusal, SpecChange},
+    internal::{Refusal, RetryTasks, SpecChange, command::Command},
     legacy,
     ranges::Effort,
-    v1::{Archive, JobChange, JobSpec, RetryJobRequest, Revision},
+    v1::{Archive, JobChange, JobSpec, Resources, RetryJobRequest, Revision},
 };
 use scheduler::State;
 
@@ -20,12 +20,58 @@ use crate::{
     },
     calls::CallOrigin,
     core::context::Context,
-    jobs::{staging, submission},
+    jobs::{
+        requests::{selected, stamp},
+        staging, submission,
+    },
     refusal::{self, Code, refusal},
+    workers::grants::Specs,
 };
 
 /// The changed variables that a list of revisions shows.
 const MAX_SHOWN_VARIABLES: usize = 64;
+
+pub(crate) fn retry(
+    context: &Context,
+    specs: &mut Specs,
+    asker: &CallOrigin,
+    mut request: RetryJobRequest,
+) -> Result<Command, Refusal> {
+    if let Some(changed) = &request.resources {
+        let now = context.state().needs(request.job_id).map(|(resources, _)| resources).unwrap_or_default();
+        let pick = |new: u64, old: u64| if new == 0 { old } else { new };
+        let resources = Resources {
+            cpu_milli: pick(changed.cpu_milli, now.cpu_milli),
+            memory_mib: pick(changed.memory_mib, now.memory_mib),
+            gpus: if changed.gpus == 0 { now.gpus } else { changed.gpus },
+            scratch_gib: pick(changed.scratch_gib, now.scratch_gib),
+        };
+        submission::check_feasible(context, Some(&resources), &[])?;
+    }
+    if specs.takes_input(context.state(), request.job_id) {
+        let message = format!("the standard input of job {} is gone", request.job_id);
+        let hint = "run it again, with its input";
+        return Err(refusal(Code::FailedPrecondition, ErrorReason::InputGone, message, hint));
+    }
+    let stamp = stamp(asker, &mut request, |request| &mut request.request_id);
+    let tasks = selected(context.state(), request.job_id, &request.ranges)?;
+    let change = match request.change {
+        // The rules refuse the retry of a job in the history.
+        Some(change) if context.state().gone(request.job_id).is_none() => {
+            admit(context, asker, request.job_id, change)?
+        }
+        _ => None,
+    };
+    Ok(Command::RetryTasks(RetryTasks {
+        request: stamp,
+        job_id: request.job_id,
+        tasks,
+        failed_only: request.failed_only,
+        resources: request.resources,
+        time_limit_ms: submission::duration_ms(request.time_limit.as_ref(), "time_limit")?,
+        change,
+    }))
+}
 
 /// Refuses a change unless the caller owns the job and could submit the changed job now. Not even an admin may change
 /// another's job, because the new code runs in the owner's name and with the owner's secrets.
@@ -44,12 +90,7 @@ pub(crate) fn check_rights(context: &Context, asker: &CallOrigin, asked: &RetryJ
 }
 
 /// The job's new spec, validated like a submit; `None` if nothing changes.
-pub(crate) fn admit(
-    context: &Context,
-    asker: &CallOrigin,
-    job: u64,
-    change: JobChange,
-) -> Result<Option<SpecChange>, Refusal> {
+fn admit(context: &Context, asker: &CallOrigin, job: u64, change: JobChange) -> Result<Option<SpecChange>, Refusal> {
     let state = context.state();
     let before = current_spec(state, job)?;
     // The same tag may name another image by now, which workers look up for each revision.
@@ -58,6 +99,7 @@ pub(crate) fn admit(
     if spec == before && !names_image {
         return Ok(None);
     }
+    check_additions(&before, &spec)?;
     spec.grant = authorization::encoded_grant(&asker.caller);
     let mut encoded = spec.encode_to_vec();
     if state.has_legacy_syntax(job, &encoded) {
@@ -70,6 +112,21 @@ pub(crate) fn admit(
     submission::require_label(&mut checked, proto::results::LABEL);
     let base_revision = state.current_revision(job);
     Ok(Some(SpecChange { base_revision, spec, blobs: checked.blobs, constraints: checked.constraints }))
+}
+
+/// Refuses a first project or image for a job whose paths were fixed without one.
+fn check_additions(before: &JobSpec, after: &JobSpec) -> Result<(), Refusal> {
+    let added = match (before.project(), after.project(), &before.image, &after.image) {
+        (None, Some(_), ..) => "a project",
+        (.., None, Some(_)) => "an image",
+        _ => return Ok(()),
+    };
+    let why = match (before.chdir.as_str(), &before.fork_server) {
+        ("", None) => return Ok(()),
+        ("", Some(_)) => "its Python calls have fixed import paths".to_owned(),
+        (directory, _) => format!("it runs in `{directory}`"),
+    };
+    Err(refusal::invalid("change", format!("a retry can't add {added} to this job: {why}"), "submit it as a new job"))
 }
 
 /// All revisions of a job; none if it was never changed. `may_read` is whether the caller may read the job's spec.

@@ -2,8 +2,10 @@
 
 mod gang;
 mod image;
+mod label;
 mod path;
 mod project;
+mod results;
 
 use std::collections::BTreeSet;
 
@@ -16,15 +18,16 @@ use proto::{
     ranges::Effort,
     secrets,
     skew::NewField,
-    v1::{Checkpoint, Constraint, IndexRange, Input, JobSpec, LocalFile, Output, Resources, Rows, TaskArray},
+    v1::{Checkpoint, IndexRange, Input, JobSpec, LocalFile, Output, Resources, Rows, TaskArray},
 };
 
+pub(crate) use self::label::require_label;
 use self::path::check_path;
 use crate::{
     auth::authorization,
     calls::CallOrigin,
     core::context::Context,
-    jobs::{archives, delay, results, reuse},
+    jobs::{archives, delay, reuse},
     refusal::{self, invalid},
 };
 
@@ -90,14 +93,6 @@ pub(crate) fn admit_any_size(
         job.spec = marked.into();
     }
     Ok(job)
-}
-
-/// Keeps a job from workers that lack the feature with this label.
-pub(crate) fn require_label(job: &mut JobSubmission, label: &str) {
-    let is_on = Constraint { label: label.to_owned(), values: vec!["on".to_owned()], ..Constraint::default() };
-    if !job.constraints.contains(&is_on) {
-        job.constraints.push(is_on);
-    }
 }
 
 pub(crate) fn check_feasible(

@@ -126,3 +126,11 @@ fn resources_can_still_be_changed_where_the_spec_cannot() {
         assert_eq!((state.current_revision(1) as usize, state.needs(1).unwrap().0.memory_mib), (accepted, 5));
     }
 }
+
+#[test]
+fn a_job_that_runs_in_a_directory_of_the_host_gets_no_image() {
+    let mut harness = Harness::leader();
+    harness.submit(1, JobSpec { chdir: "/home/ann".to_owned(), ..sample::job() });
+    let image = JobChange { image: "debian".to_owned(), ..JobChange::default() };
+    assert_eq!([image, fix("x")].map(|change| rerun(&mut harness, ann(), retry(change))), ["INVALID_ARGUMENT", ""]);
+}

@@ -77,6 +77,17 @@ impl State {
         admit_terms(set, known)
     }
 
+    /// Expects the label `results` of each group's next worker, so that a job that needs it can start a machine in a pool
+    /// that was empty during the upgrade. If that worker lacks the label, the group learns so when it joins.
+    pub(crate) fn expect_upgraded_workers(&mut self) {
+        for name in self.pools.keys().cloned().collect::<Vec<_>>() {
+            let groups = self.pools.get_mut(&name).expect("it was listed").groups.iter_mut();
+            for group in groups.filter(|group| !group.labels.is_empty()) {
+                Arc::make_mut(&mut group.labels).insert(proto::results::LABEL.to_owned(), "on".to_owned());
+            }
+        }
+    }
+
     /// Adds the pool's labels to a joining worker. They override the worker's own, because the decision to start the
     /// machine relied on them.
     pub(super) fn with_pool_labels(&self, mut about: WorkerDescriptor) -> WorkerDescriptor {

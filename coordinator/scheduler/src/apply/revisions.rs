@@ -61,7 +61,7 @@ impl Step<'_> {
     /// Applies the changes of a retry, if it has any.
     pub(super) fn revise(&mut self, retry: &RetryTasks) {
         let has_revisions = self.state.has(Feature::Revisions);
-        let State { jobs, indexes, blobs, wall_ms, .. } = &mut *self.state;
+        let State { jobs, indexes, blobs, history, rules, wall_ms, .. } = &mut *self.state;
         let job = jobs.get_mut(retry.job_id).expect("it was looked up");
         let before = &*job.terms.ask;
         let mut ask = Requirements {
@@ -78,6 +78,8 @@ impl Step<'_> {
             time_limit_ms: before.time_limit_ms,
             spec: Bytes::new(),
         };
+        // The history has counted an ended job's bytes, which are about to change.
+        history.set_free(*rules, retry.job_id, job, false);
         let holdings = |job: &Job| Holdings { job_bytes: owners::bytes_of(job), ..Holdings::default() };
         let held = holdings(job);
         if let Some(change) = &retry.change {

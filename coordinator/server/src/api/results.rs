@@ -112,9 +112,8 @@ async fn sign(bucket: &Bucket, folder: &str, files: &mut [ResultFile]) -> Result
 }
 
 async fn delete_some(bucket: &Bucket, folder: &str, deleted: &mut DeleteResultsResponse) -> Result<(), Status> {
-    let (mut objects, next) = bucket.page_below(folder, None).await.map_err(store_error)?;
-    deleted.more |= next.is_some() || objects.len() > MAX_DELETES;
-    objects.truncate(MAX_DELETES);
+    let (objects, next) = bucket.short_page_below(folder, None, MAX_DELETES).await.map_err(store_error)?;
+    deleted.more |= next.is_some();
     deleted.files += objects.len() as u64;
     deleted.bytes += objects.iter().map(|object| object.size).sum::<u64>();
     bucket.delete_below(folder, objects).await.map_err(store_error)

@@ -17,6 +17,8 @@ use proto::v1::folders;
 
 use super::{Bucket, BucketError, time_of};
 
+/// The most keys that S3 lists at once.
+const MAX_KEYS: usize = 1_000;
 const MAX_CONCURRENT_DELETES: usize = 16;
 
 /// An entry of a listing.
@@ -67,8 +69,18 @@ impl Bucket {
         folder: &str,
         token: Option<String>,
     ) -> Result<(Vec<ListedObject>, Option<String>), BucketError> {
+        self.short_page_below(folder, token, MAX_KEYS).await
+    }
+
+    /// Like [`Self::page_below`], with at most `most` objects.
+    pub async fn short_page_below(
+        &self,
+        folder: &str,
+        token: Option<String>,
+        most: usize,
+    ) -> Result<(Vec<ListedObject>, Option<String>), BucketError> {
         let folder = self.key(folder);
-        let request = self.client().await?.list_objects_v2().bucket(&self.name).prefix(&folder);
+        let request = self.client().await?.list_objects_v2().bucket(&self.name).prefix(&folder).max_keys(most as i32);
         let page = request.set_continuation_token(token).send().await.map_err(|error| self.trouble(&error))?;
         let objects = page.contents().iter().filter_map(|object| {
             Some(ListedObject {

@@ -13,7 +13,7 @@ use crate::SHORT_TIMEOUT;
 fn results_outlast_the_move_to_the_history_and_expire_afterwards() {
     let grid = Grid::start(Options { workers: 1, ..Options::default() });
     let run = |script: &str| grid.shell(&format!("millgrid submit --wait --out 'f*' {script}"));
-    let many = run("--array 0-1 -- sh -c 'touch $(seq -f f%g $((1001 - 1000 * {index})))'").ok().id();
+    let many = run("--array 0-1 -- sh -c 'touch $(seq -f f%g $((301 - 300 * {index})))'").ok().id();
     let failed = run("-- sh -c 'touch fold fnew; false'").exits(1).id();
     // An owner's newest job stays in the state.
     let [old, removed, newest] = [(); 3].map(|()| run("-- touch f").ok().id());
@@ -40,8 +40,8 @@ fn results_outlast_the_move_to_the_history_and_expire_afterwards() {
 
     assert_eq!(
         grid.shell(&format!("millgrid job fetch {many} --to got >&2; ls got/*/f* | wc -l")).ok().stdout,
-        "1002\n"
+        "302\n"
     );
-    grid.shell(&format!("millgrid job clean {many}")).ok().complains(&["002 files"]);
+    grid.shell(&format!("millgrid job clean {many}")).ok().complains(&["302 files"]);
     run("-- touch f").exits(125).complains(&["millgrid job clean"]);
 }

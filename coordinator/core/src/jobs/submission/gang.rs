@@ -6,6 +6,7 @@ use proto::{
     v1::{IndexRange, JobSpec, Launch},
 };
 
+use super::label::require_label;
 use crate::refusal::invalid;
 
 /// Refuses options that only a multi-node job may have, and those that it may not.
@@ -42,7 +43,7 @@ pub(super) fn add_terms(spec: &JobSpec, ready_time_ms: Option<u64>, job: &mut Jo
     job.ranges = vec![IndexRange { first: 0, last: u64::from(spec.nodes) - 1, step: 1 }];
     // A session's labels outlast a rollback of its agent, except `archives`, which came with the same release as nodes.
     for label in [proto::gang::LABEL, proto::archives::LABEL] {
-        super::require_label(job, label);
+        require_label(job, label);
     }
 }
 

@@ -17,8 +17,8 @@ use crate::{
     bucket::{Bucket, BucketError, ListedObject},
 };
 
-const MAX_FILES: usize = 1_000;
-const MAX_TASKS: u32 = 256;
+/// The files of a page, few enough that a busy coordinator signs them within a client's timeout.
+const MAX_FILES: usize = 200;
 /// The stored manifests that one page reads, and those that it reads at a time.
 const MAX_MANIFESTS: usize = 64;
 const MAX_CONCURRENT_READS: usize = 8;
@@ -35,7 +35,7 @@ pub(super) async fn published(
     let (token, within) = parse_token(&asked.page_token).ok_or_else(invalid_token)?;
     let (ranges, page_token, page_size) = match within {
         Some((index, _)) => (vec![IndexRange { first: index, last: index, step: 1 }], String::new(), 1),
-        None => (asked.ranges.clone(), token.to_owned(), MAX_TASKS),
+        None => (asked.ranges.clone(), token.to_owned(), MAX_FILES as u32),
     };
     let mut list = ListOutputsRequest { job_id: asked.job_id, ranges, page_size, page_token };
     let mut page = loop {
@@ -47,7 +47,7 @@ pub(super) async fn published(
         if list.page_size == 1 || (files <= MAX_FILES && page.stored.len() <= MAX_MANIFESTS) {
             break page;
         }
-        list.page_size /= 4;
+        list.page_size = list.page_size.div_ceil(4);
     };
     let expanded = stream::iter(page.stored).map(|stored| expand(&front.member.bucket, &place.grid_prefix, stored));
     page.objects.extend(expanded.buffered(MAX_CONCURRENT_READS).try_concat().await.map_err(store_error)?);
@@ -89,7 +89,8 @@ pub(super) async fn failed(
         _ => String::new(),
     };
     let token = Some(asked.page_token.clone()).filter(|token| !token.is_empty());
-    let (objects, next) = bucket.page_below(&format!("{folder}{task}"), token).await.map_err(store_error)?;
+    let (objects, next) =
+        bucket.short_page_below(&format!("{folder}{task}"), token, MAX_FILES).await.map_err(store_error)?;
     let is_selected =
         |index: &u64| asked.ranges.is_empty() || asked.ranges.iter().any(|range| range.position(*index).is_some());
     let file = |object: ListedObject| {

@@ -180,7 +180,7 @@ async fn texts(jobs: &Jobs, victim: &Victim) {
     let labels = (0..10_000).map(|number| (format!("label-{number}"), "x".repeat(20))).collect();
     submit(jobs, "many labels", JobSpec { labels, ..plain() }).await;
     for glob in ["**/".repeat(1_000) + "*", "{a,".repeat(1_000), "[!".repeat(1_000), "a/".repeat(50_000)] {
-        let output = Output { glob, prefix: "s3://dev/out/".to_owned(), optional: true, stream: false };
+        let output = Output { glob, prefix: "s3://dev/out/".to_owned(), optional: true, ..Output::default() };
         submit(jobs, "a glob", JobSpec { outputs: vec![output], hold: false, ..plain() }).await;
     }
     for text in ["a/".repeat(long / 2), "€".repeat(long / 3)] {
@@ -217,7 +217,7 @@ async fn commands_beside_tasks(jobs: &Jobs, job_id: u64, victim: &Victim) {
             ExecTaskRequest { job_id, index, exec_id: "e".repeat(id_bytes), step, ..ExecTaskRequest::default() };
         assert_ne!(answered("a command beside a task", jobs.clone().exec_task(request)).await, Code::Ok);
     }
-    let progress = ListProgressRequest { job_ids: vec![job_id; 100_000], index: None, staging: true };
+    let progress = ListProgressRequest { job_ids: vec![job_id; 100_000], index: None, staging: true, usage: true };
     assert_ne!(answered("progress", jobs.clone().list_progress(progress)).await, Code::Ok);
     victim.check("commands beside a task").await;
 }
@@ -249,10 +249,10 @@ async fn flows(jobs: &Jobs, victim: &Victim) {
 /// The grid's own objects are nobody's inputs and outputs.
 async fn places(jobs: &Jobs, victim: &Victim) {
     for place in ["s3://dev/.millgrid/", "s3://dev/.millgrid/logs/x", "s3://dev/.millgrid/{job}/"] {
-        let output = Output { glob: "*".to_owned(), prefix: place.to_owned(), optional: true, stream: false };
+        let output = Output { glob: "*".to_owned(), prefix: place.to_owned(), optional: true, ..Output::default() };
         let code = submit(jobs, place, JobSpec { outputs: vec![output], ..plain() }).await.0;
         assert_eq!(code, Code::InvalidArgument, "an output to {place}");
-        let input = Input { source: place.to_owned(), path: "x".to_owned() };
+        let input = Input { source: place.to_owned(), path: "x".to_owned(), jobs_back: 0 };
         let code = submit(jobs, place, JobSpec { inputs: vec![input], ..plain() }).await.0;
         assert_eq!(code, Code::InvalidArgument, "an input from {place}");
         let image = Some(Image { reference: place.to_owned(), ..Image::default() });
