@@ -31,7 +31,7 @@ pub use self::{build::Step, recipe::wanted, store::Environment};
 use self::{
     build::{Build, BuildError, Built},
     recipe::Kind,
-    store::Store,
+    store::{Contents, Store},
 };
 use crate::{
     attempt::{
@@ -105,6 +105,11 @@ impl Request<'_> {
         self.spec.files.iter().find(|file| file.path == self.wanted.requirements || file.path == self.wanted.conda)
     }
 
+    /// Whether the variables that an environment's requirements name have the values of its build.
+    fn has_variables_of(&self, contents: &Contents, launch: &Launch) -> bool {
+        contents.variables.iter().all(|(name, value)| definition::of_variable(self, launch, name) == *value)
+    }
+
     /// The job's number and that of its revision, which a retry may change.
     fn revision(&self) -> (u64, u32) {
         (self.task.key.job, self.task.job.revision)
@@ -164,7 +169,10 @@ impl Environments {
         let last = self.last_result(definition::of_request(&request, settings));
         let mut last = last.lock().await;
         let environment = match &*last {
-            LastResult::Built(built) => built.upgrade().and_then(|built| self.store.find(built.name())),
+            LastResult::Built(built) => built
+                .upgrade()
+                .filter(|built| request.has_variables_of(built.contents(), launch))
+                .and_then(|built| self.store.find(built.name())),
             // A later attempt is a retry, which builds again.
             LastResult::Failed { revision, attempt, at, summary, output }
                 if key.attempt <= *attempt
@@ -210,24 +218,21 @@ impl Environments {
         let turn = self.turn_to_build(definition);
         let _turn = turn.lock().await;
         // An environment serves every version of the project in which the files that its build has opened are the same.
-        let (project, earlier) = (build.project(), self.store.reads(&definition.to_hex()));
-        let shared = blocking(move || {
-            let reads = earlier.into_iter().filter_map(|paths| reads::in_project(&project, paths));
-            Ok(Vec::from_iter(reads.map(|reads| definition::with_reads(definition, &reads))))
-        });
         // One with a copy of the project's code serves only this version.
-        let (shared, mut name) = (shared.await.map_err(unreadable)?, definition::of_request(request, settings));
-        if let Some(found) = shared.iter().chain([&name]).find_map(|name| self.store.find(&name.to_hex())) {
+        let [shared, own] = [definition, definition::of_request(request, settings)].map(|hash| hash.to_string());
+        let fits = |one: &Contents| [&shared, &own].contains(&&one.definition) && request.has_variables_of(one, launch);
+        let (project, earlier) = (build.project(), self.store.matching(fits));
+        let found =
+            blocking(move || Ok(earlier.into_iter().find(|one| reads::are_unchanged(&project, &one.contents().reads))));
+        if let Some(found) = found.await.map_err(unreadable)?.and_then(|found| self.store.find(found.name())) {
             return Ok(found);
         }
         progress::doing("builds its Python environment");
         let started = Instant::now();
         let Built { draft, mut contents, reads } = build.run(launch).await?;
-        if let Some(reads) = reads {
-            name = definition::with_reads(definition, &reads);
-            (contents.definition, contents.reads) = (definition.to_string(), reads.into_keys().collect());
-        }
-        let kept = self.store.keep(draft, name.to_string(), contents);
+        (contents.definition, contents.reads) = (if reads.is_some() { shared } else { own }, reads.unwrap_or_default());
+        let name = draft.folder.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let kept = self.store.keep(draft, name, contents);
         let (owner, seconds) = (&request.task.job.owner, started.elapsed().as_secs());
         tracing::info!(attempt = %request.task.key, owner, seconds, "built a Python environment");
         Ok(kept.map_err(|error| prepare::system("keep the Python environment", &error))?)

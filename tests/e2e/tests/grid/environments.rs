@@ -4,6 +4,8 @@ use std::{env, fs, path::Path};
 
 use e2e::{CommandLine, Grid, Options, Test};
 
+use crate::access::User;
+
 /// A channel with the package `greet`, which has a program and an activation script.
 const CHANNEL: &str = r#"set -e; mkdir -p channel/{noarch,linux-64,linux-aarch64} package/{info,bin,etc/conda/activate.d}
     cd package
@@ -42,10 +44,17 @@ fn a_change_of_any_file_that_the_build_has_read_builds_again_and_its_output_stay
         grid.shell(&format!("echo >> {changed}; {run} -- python -c 'import demo'")).ok();
         assert_eq!(builds(&grid), expected, "{changed}");
     }
+    grid.shell("echo '--find-links ${PLACE}' >> base.in").ok();
+    for (place, expected) in [("/usr", 4), ("/etc", 5), ("/usr", 5)] {
+        grid.shell(&format!("{run} --env PLACE={place} -- true")).ok();
+        assert_eq!(builds(&grid), expected, "{place}");
+    }
 
+    fs::write(grid.file("base.in"), "absent").unwrap();
     fs::write(grid.state().join("secrets/links"), "/missing/hunter2").unwrap();
     grid.shell(&format!("{run} --secret UV_FIND_LINKS=file:links -- true")).exits(125).complains(&["hunter2"]);
-    let shown = grid.json(&["show", "last"]).to_string();
+    let job = grid.json(&["show", "last"])["id"].to_string();
+    let shown = User::new(&grid, "eve", "viewer").millgrid(&["show", &job]).ok().stdout;
     assert!(shown.contains("uv exited with") && !shown.contains("hunter2"), "{shown}");
 }
 

@@ -13,7 +13,7 @@ use crate::attempt::launch::Launch;
 const SHELL: &str = r#"command -v bash > /dev/null && exec bash -c "$0" bash "$@"; eval "$0""#;
 /// The lines of a tool's activation script that [`enter`] replaces, or that hold values of the build's own variables.
 const REPLACED: [&str; 7] = [
-    "PS1=",
+    "PS1",
     "export CONDA_PREFIX=",
     "export CONDA_SHLVL=",
     "export CONDA_DEFAULT_ENV=",

@@ -17,9 +17,9 @@ use worker_core::{AttemptError, End, Exit, Key};
 use worker_keeper::protocol::Spawn;
 
 use super::{
-    Environments, Request, activation, blocking,
+    Environments, Request, activation, blocking, definition,
     editable::{self, LocalPackages},
-    reads::{Reads, Watch},
+    reads::{self, Reads, Watch},
     recipe::{Command, Kind, PIXI_FOLDER, Recipe},
     seal::seal,
     store::{BUILD, Contents, Draft, PROJECT, VENV},
@@ -40,7 +40,7 @@ use crate::{
 
 /// In the build's directory: the downloads of a build that has no lasting cache.
 const CACHE: &str = "cache";
-/// The job's variable with the directory of the client's interpreter, which an `Env` prefers if the worker has it.
+/// The job's variable with the directories of the client's interpreter, which an `Env` prefers if the worker has it.
 const CLIENT_PATH_VARIABLE: &str = "MILLGRID_ENV_PATH";
 /// The system's CA certificates on Debian and Alpine, and on Amazon Linux.
 const CA_BUNDLES: [&str; 2] = ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
@@ -163,11 +163,13 @@ impl<'a> Build<'a> {
             let summary = "it was installed elsewhere; remove settings such as pixi's `detached-environments`";
             return Err(BuildError::of_job(summary));
         }
+        let own = self.request.file().map(|file| file.path.clone());
         let finished = blocking(move || {
             let _ = fs::remove_file(folder.join(kind.tool()));
             let reads = watch.ok().flatten().and_then(Watch::finish);
             let printed = if kind.has_conda_packages() { files::read(&folder.join(STDOUT))? } else { Vec::new() };
             let rights = Rights::of(user)?;
+            let names = reads::variables(&root.join(PROJECT), own.as_ref(), reads.as_ref());
             let packages = editable::redirect(&prefix, &root.join(PROJECT), started)?;
             drop(rights);
             remove_leftovers(&root, packages)?;
@@ -178,9 +180,12 @@ impl<'a> Build<'a> {
                 activation: activation::script(&String::from_utf8_lossy(&printed)),
                 ..Contents::default()
             };
-            Ok((contents, reads.filter(|_| packages != LocalPackages::Copied)))
+            Ok((contents, names, reads.filter(|_| packages != LocalPackages::Copied)))
         });
-        let (contents, reads) = finished.await.map_err(|error| system("finish the Python environment", &error))?;
+        let (mut contents, names, reads) =
+            finished.await.map_err(|error| system("finish the Python environment", &error))?;
+        contents.variables =
+            names.iter().map(|name| (name.clone(), definition::of_variable(self.request, launch, name))).collect();
         Ok(Built { draft: self.draft, contents, reads })
     }
 

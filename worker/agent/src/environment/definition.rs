@@ -5,10 +5,7 @@ use std::{fs, io, os::unix::ffi::OsStrExt, path::Path};
 use blake3::{Hash, Hasher};
 use walkdir::{DirEntry, WalkDir};
 
-use super::{
-    Request,
-    reads::{self, Reads},
-};
+use super::{Request, reads};
 use crate::attempt::launch::Launch;
 
 /// The files that installers and build backends look for, wherever they are in the project.
@@ -42,14 +39,9 @@ pub(super) fn of_settings(request: &Request<'_>, launch: &Launch) -> Hash {
     request.spec.python_environment.iter().for_each(|wanted| add(&mut hasher, &wanted.encode_to_vec()));
     let matters =
         |name: &str| VARIABLES.iter().any(|start| name.starts_with(start)) || COMPILER_VARIABLES.contains(&name);
-    for name in request.spec.env.keys().filter(|name| matters(name)) {
+    for name in request.spec.env.keys().chain(request.spec.secrets.keys()).filter(|name| matters(name)) {
         add(&mut hasher, name.as_bytes());
-        add(&mut hasher, launch.variable(name).unwrap_or_default());
-    }
-    // Of a secret only the source counts: a new password for an index gives the same packages.
-    for (name, source) in request.spec.secrets.iter().filter(|(name, _)| matters(name)) {
-        add(&mut hasher, name.as_bytes());
-        add(&mut hasher, source.as_bytes());
+        add(&mut hasher, of_variable(request, launch, name).as_bytes());
     }
     request.file().iter().flat_map(|file| &file.blob).for_each(|blob| add(&mut hasher, &blob.encode_to_vec()));
     hasher.finalize()
@@ -91,14 +83,10 @@ pub(super) fn of_project(settings: Hash, project: &Path) -> io::Result<Hash> {
     Ok(hasher.finalize())
 }
 
-/// The hash of a project's definition and of the files that its build has opened.
-pub(super) fn with_reads(definition: Hash, reads: &Reads) -> Hash {
-    let mut hasher = Hasher::new_keyed(definition.as_bytes());
-    for (path, content) in reads {
-        add(&mut hasher, path.as_bytes());
-        add(&mut hasher, content.as_bytes());
-    }
-    hasher.finalize()
+/// The hash of a variable of the job. Of a secret only the source counts: a new password gives the same packages.
+pub(super) fn of_variable(request: &Request<'_>, launch: &Launch, name: &str) -> String {
+    let value = launch.variable(name).filter(|_| request.spec.env.contains_key(name));
+    blake3::hash(request.spec.secrets.get(name).map(String::as_bytes).or(value).unwrap_or_default()).to_string()
 }
 
 fn add(hasher: &mut Hasher, part: &[u8]) {
@@ -120,11 +108,8 @@ mod tests {
         }
         let watch = reads::Watch::start(&project).unwrap();
         fs::read(project.join("lib/deps.json")).unwrap();
-        let opened = Vec::from_iter(watch.finish().unwrap().into_keys());
-        let definition = || {
-            let reads = reads::in_project(&project, opened.clone()).unwrap();
-            with_reads(of_project(blake3::hash(b""), &project).unwrap(), &reads)
-        };
+        let opened = watch.finish().unwrap();
+        let definition = || (of_project(blake3::hash(b""), &project).unwrap(), reads::are_unchanged(&project, &opened));
         for (name, matters) in [
             ("train.py", false),
             ("lib/notes.txt", false),

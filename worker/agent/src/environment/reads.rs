@@ -3,7 +3,7 @@
 //! A `setup.py` or a build backend can take dependencies from any file, so no parser could list them.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     ffi::OsStr,
     io,
     mem::MaybeUninit,
@@ -12,6 +12,7 @@ use std::{
 };
 
 use blake3::{Hash, Hasher};
+use proto::limits::NAME_BYTES;
 use rustix::{
     fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags},
     io::Errno,
@@ -20,8 +21,11 @@ use walkdir::WalkDir;
 
 use crate::files;
 
+/// The most variables that are recorded for one environment.
+const MAX_VARIABLES: usize = 1_024;
+
 /// Files by their path in the project, each with the hash of its content as it was shipped.
-pub(super) type Reads = BTreeMap<String, Hash>;
+pub(super) type Reads = BTreeMap<String, String>;
 
 pub(super) struct Watch {
     inotify: OwnedFd,
@@ -60,15 +64,29 @@ impl Watch {
             let Some(name) = event.file_name() else { continue };
             let path = self.directories.get(&event.wd())?.join(OsStr::from_bytes(name.to_bytes()));
             if let Some(hash) = self.shipped.get(&path) {
-                reads.insert(path.to_str()?.to_owned(), *hash);
+                reads.insert(path.to_str()?.to_owned(), hash.to_string());
             }
         }
     }
 }
 
-/// The same files in another version of the project; `None` if it lacks one.
-pub(super) fn in_project(project: &Path, paths: Vec<String>) -> Option<Reads> {
-    paths.into_iter().map(|path| hash(&project.join(&path)).ok().map(|hash| (path, hash))).collect()
+/// Whether another version of the project has the same files.
+pub(super) fn are_unchanged(project: &Path, reads: &Reads) -> bool {
+    reads.iter().all(|(path, shipped)| hash(&project.join(path)).is_ok_and(|hash| hash.to_string() == *shipped))
+}
+
+/// The variables that installers expand, as `${NAME}`, in the environment's own file and the other lists of packages.
+pub(super) fn variables(project: &Path, own: Option<&String>, reads: Option<&Reads>) -> BTreeSet<String> {
+    let is_list = |path: &&String| [".txt", ".in", ".yml", ".yaml", ".toml"].iter().any(|end| path.ends_with(end));
+    let mut names = BTreeSet::new();
+    for path in reads.into_iter().flat_map(Reads::keys).filter(is_list).chain(own) {
+        let content = files::read(&project.join(path)).unwrap_or_default();
+        let text = String::from_utf8_lossy(&content);
+        let named = text.split("${").skip(1).filter_map(|rest| Some(rest.split_once('}')?.0));
+        names
+            .extend(named.filter(|name| name.len() <= NAME_BYTES).map(str::to_owned).take(MAX_VARIABLES - names.len()));
+    }
+    names
 }
 
 pub(super) fn hash(file: &Path) -> io::Result<Hash> {

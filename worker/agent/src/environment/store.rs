@@ -11,7 +11,7 @@
 //! Nothing here is synced to the disk, so an environment counts only until the machine is rebooted.
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeMap, HashMap},
     fs::{self, DirBuilder, Permissions},
     io,
     os::unix::fs::{DirBuilderExt, PermissionsExt},
@@ -24,7 +24,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use walkdir::WalkDir;
 
-use super::lock;
+use super::{lock, reads::Reads};
 use crate::{attempt::removal::remove_tree, files};
 
 pub(super) const BUILD: &str = "build";
@@ -72,10 +72,12 @@ pub(super) struct Contents {
     pub has_editables: bool,
     /// Shell commands that each task runs before its own.
     pub activation: String,
-    /// The definition of the projects that may share the environment; empty if it serves only one version of one.
+    /// The hash of the project's definition, or of the whole request if the environment serves only that.
     pub definition: String,
     /// The project's files that the build has opened.
-    pub reads: Vec<String>,
+    pub reads: Reads,
+    /// The variables that its requirements name, each with the hash of its value.
+    pub variables: BTreeMap<String, String>,
 }
 
 /// The directory of a build; removed when it is dropped unfinished.
@@ -112,11 +114,10 @@ impl Store {
         Some(Arc::clone(environment))
     }
 
-    /// The lists of files that builds of this definition have opened.
-    pub fn reads(&self, definition: &str) -> BTreeSet<Vec<String>> {
+    /// The environments whose contents pass a test.
+    pub fn matching(&self, test: impl Fn(&Contents) -> bool) -> Vec<Arc<Environment>> {
         let environments = lock(&self.environments);
-        let all = environments.values().map(|(environment, _)| environment.contents());
-        all.filter(|contents| contents.definition == definition).map(|contents| contents.reads.clone()).collect()
+        environments.values().map(|(environment, _)| environment).filter(|one| test(one.contents())).cloned().collect()
     }
 
     /// Makes the directory of a build, closed to other users.
