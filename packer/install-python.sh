@@ -26,7 +26,7 @@ install_micromamba() {
   if [ "$(uname --machine)" = aarch64 ]; then
     platform=linux-aarch64 sha256=e705ffeed90ce0659eb546e4b1e1028c9eaf0bc9cc854867b19ac5ce0ba5852f
   fi
-  curl --fail --silent --show-error --location --connect-timeout 5 --output "$unpacked/micromamba.tar.bz2" \
+  curl --fail --silent --show-error --location --connect-timeout 5 --max-time 20 --output "$unpacked/micromamba.tar.bz2" \
     "https://conda.anaconda.org/conda-forge/$platform/micromamba-2.9.0-0.tar.bz2" &&
     sha256sum --check --quiet <<< "$sha256  $unpacked/micromamba.tar.bz2" &&
     tar --extract --file "$unpacked/micromamba.tar.bz2" --directory "$unpacked" bin/micromamba &&
@@ -34,7 +34,8 @@ install_micromamba() {
 }
 
 install_pixi() {
-  HOME=$unpacked micromamba create --quiet --yes --prefix "$unpacked/pixi" --channel conda-forge --no-deps pixi=0.69.0 &&
+  HOME=$unpacked timeout 45 micromamba create --quiet --yes --prefix "$unpacked/pixi" \
+    --channel conda-forge --no-deps pixi=0.69.0 &&
     install --mode 755 "$unpacked/pixi/bin/pixi" /usr/local/bin
 }
 
