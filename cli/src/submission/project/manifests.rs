@@ -1,6 +1,6 @@
 //! Finds the reasons why a worker would build another environment than the same tool does here.
 //!
-//! The Python package has the same rules in `_manifests.py`.
+//! The Python package has the same rules in `_manifests.py`, except the one about ignored files.
 
 use std::{
     collections::BTreeSet,
@@ -10,9 +10,9 @@ use std::{
 use globset::GlobBuilder;
 use toml::Value;
 
-use crate::{failure::Failure, local::files};
+use crate::{failure::Failure, local::files, submission::archive};
 
-/// The most requirements files that are searched for paths.
+/// The most local paths that are followed.
 const MAX_FILES: usize = 256;
 /// The options of a requirements file that take a path. The first four include another such file.
 const PATH_OPTIONS: [&str; 8] = ["--requirement", "--constraint", "-r", "-c", "--editable", "--find-links", "-e", "-f"];
@@ -56,6 +56,7 @@ pub fn uv(project: &Path) -> Result<Vec<String>, Failure> {
     }
     let mut paths = get(&manifest, "tool.uv.sources").map(paths_in).unwrap_or_default();
     paths.extend(strings(&manifest, "tool.uv.workspace.members").chain(strings(&manifest, "tool.uv.find-links")));
+    notes.extend(paths.iter().take(MAX_FILES).find_map(|path| ignored(project, Path::new(path))));
     notes.extend(outside("pyproject.toml", paths));
     Ok(notes)
 }
@@ -96,11 +97,14 @@ pub fn listed(file: &Path, place: &str, project: Option<&Path>) -> Option<String
             let found = shipped(&beside)
                 .filter(|_| is_include || is_links)
                 .or_else(|| shipped(&from_start).filter(|_| !is_include));
-            match found {
-                None => return Some(not_shipped(&place.to_string_lossy(), path)),
-                Some(next) if is_include && seen.len() < MAX_FILES && seen.insert(next.1.clone()) => pending.push(next),
-                Some(_) => {}
+            let Some(next) = found else { return Some(not_shipped(&place.to_string_lossy(), path)) };
+            if seen.len() == MAX_FILES || !seen.insert(next.1.clone()) {
+                continue;
             }
+            if let Some(note) = project.and_then(|project| ignored(project, &next.1)) {
+                return Some(note);
+            }
+            pending.extend(is_include.then_some(next));
         }
     }
     None
@@ -132,6 +136,16 @@ fn workspace_of(project: &Path) -> Option<&Path> {
 
 fn outside<'a>(file: &str, paths: impl IntoIterator<Item = &'a str>) -> Option<String> {
     paths.into_iter().find(|path| below(Path::new(path)).is_none()).map(|path| not_shipped(file, path))
+}
+
+fn ignored(project: &Path, path: &Path) -> Option<String> {
+    let lines = archive::lines_to_ship(project, path).filter(|lines| !lines.is_empty())?;
+    let lines = Vec::from_iter(lines.iter().map(|(line, file)| format!("`{line}` to `{}`", file.display())));
+    Some(format!(
+        "the environment needs `{}`, which is left out of the project; add {}",
+        path.display(),
+        lines.join(" and ")
+    ))
 }
 
 fn not_shipped(file: &str, path: &str) -> String {
