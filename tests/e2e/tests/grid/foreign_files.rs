@@ -27,7 +27,7 @@ fn a_directive_far_into_a_script_is_read_whole() {
     for mark in ["SBATCH", "MILLGRID"] {
         let write = format!("printf '#%32749s\n#{mark} --array=1-100\ntrue\n' '' > far.sh");
         let plan = grid.shell(&format!("{write}; millgrid submit --plan -o json far.sh")).ok().json();
-        assert_eq!(plan["tasks"], 100, "{plan}");
+        assert_eq!(plan["task_count"], 100, "{plan}");
     }
 }
 
