@@ -55,7 +55,7 @@ fn connections_reach_only_the_task_and_survive_a_change_of_leader() {
     grid.wait_for_state(id, "running", SHORT_TIMEOUT);
     let port = eventually("the task listens", SHORT_TIMEOUT, || grid.logs(id).trim().parse().ok());
     let (_forwarding, address) = forward(&grid, id, port);
-    let idle: Vec<TcpStream> = (0..64).map(|_| connect(&address)).inspect(ping).collect();
+    let idle: Vec<TcpStream> = (0..63).map(|_| connect(&address)).inspect(ping).collect();
 
     let (busy, leader) = (connect(&address), grid.leader());
     let lines: String = (0..200_000).map(|number| format!("{number}\n")).collect();

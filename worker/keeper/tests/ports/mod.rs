@@ -36,11 +36,11 @@ while True:
 #[test]
 fn only_the_ports_of_the_task_itself_are_reached() {
     let Some(mut keeper) = start() else { return };
-    let mut offline = room(&keeper, USER);
-    offline.as_mut().and_then(|room| room.sandbox.as_mut()).unwrap().set_network(Network::None);
+    let mut online = room(&keeper, USER);
+    online.as_mut().and_then(|room| room.sandbox.as_mut()).unwrap().set_network(Network::Shared);
     let foreign = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut others = vec![u32::from(foreign.local_addr().unwrap().port())];
-    let rooms: [Option<Room>; 4] = [None, None, room(&keeper, USER), offline];
+    let rooms: [Option<Room>; 4] = [None, None, online, room(&keeper, USER)];
     for (job, room) in (1..).zip(rooms) {
         let is_isolated = job == 4;
         let task = shell(&keeper, job, USER, &SERVER.replace("ISOLATED", if is_isolated { "True" } else { "False" }));
