@@ -149,7 +149,7 @@ fn note_project(job: &Job, context: &Context) {
     }
     let replaced = job.revisions.windows(2).rfind(|pair| pair[0].project_hash != pair[1].project_hash);
     let when = replaced.map_or("first submitted".to_owned(), |pair| format!("sent for revision {}", pair[1].number));
-    context.note(&format!("job {} runs its project as {when}; `--ship DIR` sends your changes", job.id));
+    context.note(&format!("job {} runs its project as {when}; `--ship DIR` replaces it", job.id));
 }
 
 /// A summary of the tasks that will run, and of the unfinished tasks that won't.

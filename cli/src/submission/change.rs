@@ -2,10 +2,13 @@
 
 use std::path::Path;
 
-use proto::v1::{JobChange, JobSpec, PythonEnvironment};
+use proto::{
+    archives::PROJECT_PATH,
+    v1::{JobChange, JobSpec, PythonEnvironment},
+};
 
 use super::{build, options::Options, placeholders, project::Upload, send};
-use crate::{connection::context::Context, failure::Failure, grammar::pairs::Variable};
+use crate::{connection::context::Context, failure::Failure, grammar::pairs::Variable, local::files};
 
 /// The change that sets variables of the job `spec`.
 pub fn variables(env: Vec<Variable>, spec: &JobSpec) -> Result<JobChange, Failure> {
@@ -46,7 +49,9 @@ impl<'a> NewProject<'a> {
             }
         };
         change.project = new.project().cloned();
-        for path in old.files.iter().map(|file| &file.path) {
+        self.note_old_code(old, context);
+        let archives = old.archives.iter().map(|archive| &archive.path).filter(|path| *path != PROJECT_PATH);
+        for path in old.files.iter().map(|file| &file.path).chain(archives) {
             let is_environment =
                 environment.as_ref().is_some_and(|one| [&one.requirements, &one.conda].contains(&path));
             match new.files.iter().find(|file| file.path == *path) {
@@ -59,6 +64,22 @@ impl<'a> NewProject<'a> {
         }
         self.stored = Some((environment.clone(), new));
         Ok(())
+    }
+
+    /// Warns about code that is part of the job itself, and that a new project therefore doesn't replace.
+    fn note_old_code(&self, old: &JobSpec, context: &Context) {
+        // A job has its script's name by default.
+        let script = self.directory.join(&old.name);
+        let is_same = || {
+            script.is_file() && files::read_bounded(Some(&script), old.script.len()).is_ok_and(|now| now == old.script)
+        };
+        if old.fork_server.is_some() {
+            context.note("warning: Python functions that were sent by value, as from `__main__`, stay as submitted");
+        } else if !old.script.is_empty() && !is_same() {
+            context.note(
+                "warning: the job's script stays as it was submitted; to run it from the project, submit `-- ./SCRIPT`",
+            );
+        }
     }
 
     /// The options that would submit this project with such an environment.

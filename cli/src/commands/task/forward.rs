@@ -12,7 +12,7 @@ use bytes::BytesMut;
 use futures::{StreamExt, stream};
 use proto::{
     limits::EXEC_PIECE_BYTES,
-    v1::{ExecRead, ExecStart, ListTasksRequest, exec_task_request::Step},
+    v1::{ExecRead, ExecStart, ListTasksRequest, WatchJobsRequest, exec_task_request::Step},
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -31,8 +31,8 @@ use crate::{
 
 /// The connections that are forwarded at once; further ones wait.
 const MAX_CONNECTIONS: usize = 64;
-/// The interval between checks whether the task has ended, and the pause after a failed `accept`.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a failed `accept`.
+const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
 /// Arguments of forward.
 #[derive(Debug, Clone, clap::Args)]
@@ -81,14 +81,22 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     let grid = context.patient_grid()?;
     let task = ListTasksRequest { job_id, ranges: args.task.tasks, page_size: 1, ..ListTasksRequest::default() };
     let ended = async {
-        while !grid.jobs().list_tasks(task.clone()).await?.tasks.iter().all(outcome::task_ended) {
-            sleep(POLL_INTERVAL).await;
+        let mut watch =
+            grid.jobs().watch(WatchJobsRequest { job_ids: vec![job_id], tasks: true, ..Default::default() });
+        loop {
+            let message = watch.next().await?;
+            let is_news = message.reset
+                || message.jobs.iter().any(outcome::job_ended)
+                || message.tasks.iter().any(|task| Some(task.index) == index);
+            if is_news && grid.jobs().list_tasks(task.clone()).await?.tasks.iter().all(outcome::task_ended) {
+                break;
+            }
         }
         context.done("the task has ended");
         Ok(0)
     };
     tokio::select! {
-        ended = ended => ended,
+        ended = ended => ended.map_err(|failure| wait::still_going(failure, &[job_id])),
         () = wait::interrupt() => Err(wait::interrupted(&[job_id])),
         never = serve(&listeners, job_id, index, &grid, context) => match never {},
     }
@@ -163,7 +171,7 @@ pub async fn serve(
                 ended.unwrap_or_else(|failure| failure.to_string())
             }
             Err(error) => {
-                sleep(POLL_INTERVAL).await;
+                sleep(ACCEPT_PAUSE).await;
                 error.to_string()
             }
         };

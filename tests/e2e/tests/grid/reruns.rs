@@ -45,6 +45,11 @@ fn two_retries_complete_a_sweep_of_20_and_its_good_tasks_run_once() {
     let revisions = &grid.job(1)["revisions"];
     assert_eq!(revisions[0]["project_hash"], revisions[1]["project_hash"]);
     assert_ne!(revisions[1]["project_hash"], revisions[2]["project_hash"]);
+
+    grid.millgrid(["cluster", "history", "--keep", "0"]).ok();
+    until("the job is in the history", SHORT_TIMEOUT, || shell("millgrid retry 1 --failed").stderr.contains("history"));
+    shell("millgrid job fetch 1 --to later; diff -r out later").ok();
+    assert_eq!(grid.job(1)["revisions"], *revisions);
 }
 
 #[test]
@@ -56,7 +61,7 @@ fn a_retry_takes_more_time_and_variables_and_its_dependents_follow() {
     assert_eq!(suggested(&slow), format!("millgrid retry {id} --failed --time 1s"));
     shell("millgrid submit --after last -- true; millgrid submit --wait --after last -- true").exits(125);
 
-    grid.shell(&format!("millgrid retry {id} --env NAP=0")).exits(4).complains(&["owner"]);
+    grid.shell(&format!("millgrid retry {id} --env NAP=0")).exits(4).complains(&["only `rerun-ann`"]);
     shell(&format!("millgrid retry {id} --env NAP={{nap}}")).exits(2).complains(&["`{nap}` has no value"]);
     shell(&format!("millgrid retry {id} --failed --time 1m --env NAP=1 --dependents; millgrid wait last")).ok();
     let shown = shell(&format!("millgrid show {id}")).ok().stdout;
@@ -83,12 +88,12 @@ fn run_says_why_it_waits_and_show_says_what_the_task_uses() {
 async fn a_new_project_brings_its_requirements_but_no_other_input() {
     let grid = Grid::shared();
     let retried = shell_of(&grid, "rerun-cat")(
-        "echo a | tee needs.txt > data
-         millgrid submit --hold --ship . --requirements needs.txt --in data --image s3://dev/old:1 -- true
-         millgrid cancel last; echo numpy | tee needs.txt > data
+        "echo a | tee job.sh needs.txt > data
+         millgrid submit --hold --ship . --requirements needs.txt --in data --image s3://dev/old:1 job.sh
+         millgrid cancel last; echo numpy | tee job.sh needs.txt > data
          millgrid retry last --ship . --image s3://dev/new:1; millgrid cancel last",
     );
-    let job_id = retried.ok().complains(&["`data` was sent apart"]).id();
+    let job_id = retried.ok().complains(&["`data` was sent apart", "script stays"]).id();
     let client = User::new(&grid, "rerun-cat", "submitter")
         .connect(grid.variable("MILLGRID_ENDPOINT").split(',').next().unwrap());
     let spec = client.jobs().get(GetJobRequest { job_id, last: false }).await.unwrap().spec.unwrap();

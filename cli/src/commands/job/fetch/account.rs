@@ -32,7 +32,9 @@ pub(super) async fn tell_missing(
     context: &Context,
 ) -> Result<(), Failure> {
     let with_files: BTreeSet<u64> = objects.iter().map(|object| object.index).collect();
-    if with_files.len() as u64 == job.task_count || context.globals.quiet {
+    // It is usual that only one node of a multi-node job writes.
+    let expected = if job.nodes > 0 { 1 } else { job.task_count };
+    if with_files.len() as u64 >= expected || context.globals.quiet {
         return Ok(());
     }
     let (mut reasons, mut count, mut any_failed) = (BTreeMap::<String, u64>::new(), 0, false);

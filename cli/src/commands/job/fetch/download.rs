@@ -61,8 +61,12 @@ impl Downloader<'_> {
     pub async fn all(&self, mut request: ListResultsRequest) -> Result<Fetched, Failure> {
         let (mut fetched, mut settled) = (Fetched::default(), BTreeSet::new());
         let bar = progress::bar(!self.context.globals.quiet, 0, "fetching {bytes}  {elapsed}");
+        let mut uses_links = true;
         loop {
-            let page = results::page(&request, self.grid, self.context).await?;
+            let mut page = results::page(&request, self.grid, self.context).await?;
+            if !uses_links {
+                page.files.iter_mut().for_each(|file| file.download_url.clear());
+            }
             // Workers report the paths, so all are checked before any is written.
             let mut wanted = BTreeMap::new();
             for file in &page.files {
@@ -72,27 +76,27 @@ impl Downloader<'_> {
                     wanted.insert(path, file);
                 }
             }
-            let (before, mut denied) = (settled.len(), None);
+            let (before, mut denied) = (settled.len(), false);
             for (path, file, transfer) in self.transfer_all(wanted, &bar).await? {
                 match transfer {
                     Transfer::Done(etag) => bar.suspend(|| self.note_overwrite(file, etag, &path)),
                     Transfer::Missing => fetched.missing += 1,
                     Transfer::Denied | Transfer::Broken(_) => {
-                        denied = Some(file);
+                        denied = true;
                         continue;
                     }
                 }
                 settled.insert(path);
             }
-            match denied {
-                Some(file) if settled.len() == before => {
-                    return Err(Failure::denied(format!("S3 refuses the grid's link to {}", file.url))
-                        .hint("ask an admin whether the coordinators may read it, or copy it with `millgrid cp`"));
+            if denied {
+                // The same page has new URLs. Fresh ones are refused where the coordinators may not read.
+                if settled.len() == before {
+                    bar.suspend(|| self.context.note("S3 refuses the grid's links; trying your own AWS credentials"));
+                    uses_links = false;
                 }
-                // The same page has new URLs.
-                Some(_) => continue,
-                None => fetched.objects.extend(page.files.into_iter().map(|file| Object::new(self.job.id, file))),
+                continue;
             }
+            fetched.objects.extend(page.files.into_iter().map(|file| Object::new(self.job.id, file)));
             if page.next_page_token.is_empty() {
                 return Ok(fetched);
             }
