@@ -48,11 +48,11 @@ impl Export {
     }
 
     /// Turns the environment of `srun` into that of a step. With `ALL`, Slurm lets a variable that is set keep its value.
-    pub fn apply(&self, variables: &mut BTreeMap<OsString, OsString>) {
+    pub fn apply(&self, variables: &mut BTreeMap<OsString, OsString>, is_kept: impl Fn(&OsString) -> bool) {
         let is_named = |name: &OsStr| self.named.iter().any(|(one, value)| name == one.as_str() && value.is_none());
         variables.retain(|name, value| {
             let is_needed = name == "PATH" || name == "TMPDIR" || stays(name) || belongs_to_node(name, value);
-            self.all || is_needed || is_named(name) || belongs_to_job(name, value)
+            self.all || is_needed || is_kept(name) || is_named(name) || belongs_to_job(name, value)
         });
         for (name, value) in &self.named {
             if let Some(value) = value

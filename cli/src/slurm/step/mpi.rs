@@ -28,7 +28,7 @@ const LIBRARIES: [&str; 5] = ["libmpi.", "libmpi_", "libmpich", "libmpicxx", "li
 /// Linkers put the names of a program's libraries near the start of its file.
 const NAMES_WITHIN_BYTES: u64 = 4 << 20;
 /// The prefixes of the variables that `mpiexec` passes on or sets by itself.
-const OWN_VARIABLES: [&str; 5] = ["OMPI_", "PRTE_", "PMIX_", "PMI_", "HYDRA_"];
+pub const OWN_VARIABLES: [&str; 5] = ["OMPI_", "PRTE_", "PMIX_", "PMI_", "HYDRA_"];
 
 /// The `mpiexec` that has to start this step, if any. `mode` is the value of `--mpi`.
 pub fn launcher(step: &Step, mode: Option<&str>) -> Result<Option<PathBuf>, Failure> {

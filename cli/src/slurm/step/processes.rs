@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::{Instant, sleep_until};
 
 use super::{
-    SIGNAL, Step,
+    SIGNAL, Step, settings,
     streams::{self, Broadcast},
 };
 use crate::{
@@ -99,16 +99,17 @@ fn has_shared_input(step: &Step) -> bool {
     !step.input.is_empty() && streams::is_shared(&step.input)
 }
 
-/// The signal that processes get before the time limit, and its timing.
-fn warning() -> Option<(Signal, Duration)> {
+/// The signal that processes get before the time limit, and the time until then. Nodes must agree on that moment, because
+/// their processes save a checkpoint together.
+fn warning(step: &Step) -> Option<(Signal, Duration)> {
     let asked = slurm::signal(&std::env::var(SIGNAL).ok()?).ok()?;
-    let deadline: u64 = std::env::var("MILLGRID_DEADLINE").ok()?.parse().ok()?;
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs();
+    let deadline = step.settings.job_deadline_s.or_else(settings::job_deadline_s)?;
+    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).ok()?;
     let Some(signal) = number(&asked.name) else {
         tell!("srun: warning: --signal={} is not supported; no signal is sent before the time limit", asked.name);
         return None;
     };
-    Some((signal, Duration::from_secs(deadline.saturating_sub(asked.seconds).saturating_sub(now))))
+    Some((signal, Duration::from_secs(deadline.saturating_sub(asked.seconds)).saturating_sub(now)))
 }
 
 fn number(name: &str) -> Option<Signal> {
@@ -172,7 +173,7 @@ async fn wait(step: &Step, members: Vec<Member>, mut broadcast: Option<Broadcast
         // Dropping the broadcast ends each launcher's input after its header.
         _ => {}
     }
-    let (early, after) = warning().map_or((None, Duration::ZERO), |(signal, after)| (Some(signal), after));
+    let (early, after) = warning(step).map_or((None, Duration::ZERO), |(signal, after)| (Some(signal), after));
     let mut due = std::pin::pin!(tokio::time::sleep(after));
     let (mut warned, mut stopped, mut code) = (early.is_none(), false, 0);
     let (mut term_at, mut kill_at) = (step.settings.time_limit.map(|limit| Instant::now() + limit), None);

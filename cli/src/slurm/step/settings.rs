@@ -37,6 +37,8 @@ pub struct Settings {
     pub wait: Option<Duration>,
     /// `--time`.
     pub time_limit: Option<Duration>,
+    /// The calling node's [`job_deadline_s`]. That of another node can differ by a second.
+    pub job_deadline_s: Option<u64>,
 }
 
 impl Settings {
@@ -53,6 +55,7 @@ impl Settings {
         Ok(Self {
             id: next_id().unwrap_or_default(),
             export: read(given, "export", Export::parse)?.unwrap_or_default(),
+            job_deadline_s: job_deadline_s(),
             preserves: given.flag("preserve-env"),
             variables: variables.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect(),
             gpus_per_task: read(given, "gpus-per-task", slurm::gpus)?.unwrap_or_default().count,
@@ -72,6 +75,11 @@ impl Settings {
         let asked = of_tasks.max(of_step).max(count("gres")).max(count("gpus-per-node")).unwrap_or_default();
         env::var(DEVICES).is_ok_and(|list| (1..list.split(',').count()).contains(&asked))
     }
+}
+
+/// The end of the job's time limit, in seconds since the Unix epoch.
+pub fn job_deadline_s() -> Option<u64> {
+    env::var("MILLGRID_DEADLINE").ok()?.parse().ok()
 }
 
 /// Each step appends one byte to a file, which numbers concurrent steps without a lock.

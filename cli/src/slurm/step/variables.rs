@@ -6,7 +6,7 @@ use std::{
     ffi::{OsStr, OsString},
 };
 
-use super::Step;
+use super::{Step, mpi};
 use crate::submission::sbatch::variables::per_node;
 
 /// The variable that lists a node's GPUs.
@@ -20,7 +20,11 @@ type Environment = BTreeMap<OsString, OsString>;
 pub fn of_rank(step: &Step, rank: u32) -> Environment {
     let mut all: Environment = env::vars_os().chain(step.environment.iter().cloned()).collect();
     describe_to_pytorch(step, rank, &mut all);
-    step.settings.export.apply(&mut all);
+    // Without the variables of `mpiexec`, each rank would be a world of its own.
+    let of_mpi = |name: &OsString| {
+        mpi::OWN_VARIABLES.iter().any(|prefix| name.as_encoded_bytes().starts_with(prefix.as_bytes()))
+    };
+    step.settings.export.apply(&mut all, of_mpi);
     let own = slurm(step, rank).into_iter().filter(|(name, _)| !(step.settings.preserves && PRESERVED.contains(name)));
     all.extend(own.map(|(name, value)| (name.into(), value.into())));
     all.extend(step.settings.variables.iter().map(|(name, value)| (name.into(), value.into())));
@@ -64,8 +68,9 @@ fn describe_to_pytorch(step: &Step, rank: u32, all: &mut Environment) {
     let (layout, first) = (&step.layout, addresses.split(',').next().unwrap_or_default());
     let (position, local) = layout.locate(rank);
     // Each process that runs `torchrun` is one of its "nodes". With `--standalone` it would wait for the others for ever.
-    let mut words = step.command.iter().flat_map(|word| word.split_whitespace());
-    let (agents, agent) = if words.any(|word| word == "--standalone") { (1, 0) } else { (layout.count, rank) };
+    let words: Vec<&str> = step.command.iter().flat_map(|word| word.split([' ', '\t', '\n', '='])).collect();
+    let is_alone = words.contains(&"--standalone") || words.windows(2).any(|pair| pair == ["--nnodes", "1"]);
+    let (agents, agent) = if is_alone { (1, 0) } else { (layout.count, rank) };
     let share = (procs.parse().unwrap_or(1) / layout.ranks(0).count()).max(1);
     for (name, of_job, of_step) in [
         ("RANK", node.as_str(), rank.to_string()),

@@ -14,13 +14,18 @@ const OPTIONS: [(&str, &str); 7] = [
 ];
 /// Ignored lines that a warning names.
 const MAX_NAMED_LINES: usize = 20;
+/// Slurm looks no further into a script than this many lines that are not comments.
+const MAX_COMMAND_LINES: usize = 100;
 
 /// The options of the lines, and a warning about those that are ignored, which include all `#BSUB` lines.
 pub fn read(script: &str) -> (ParsedArgs, Option<String>) {
     let (mut given, mut ignored) = (ParsedArgs::default(), Vec::new());
-    for (number, line) in
-        (1..).zip(script.lines()).filter(|(_, line)| line.starts_with("#PBS") || line.starts_with("#BSUB"))
-    {
+    let mut commands = 0;
+    let head = script.lines().take_while(|line| {
+        commands += usize::from(!line.starts_with('#'));
+        commands <= MAX_COMMAND_LINES
+    });
+    for (number, line) in (1..).zip(head).filter(|(_, line)| line.starts_with("#PBS") || line.starts_with("#BSUB")) {
         let words = line.strip_prefix("#PBS").and_then(header::words).and_then(|words| translate(&words));
         match words.and_then(|words| SYNTAX.parse(words).ok()) {
             Some(options) => given = options.over(given),
@@ -35,6 +40,13 @@ pub fn read(script: &str) -> (ParsedArgs, Option<String>) {
         )
     });
     (given, warning)
+}
+
+/// The note of `submit` about a script that has such lines.
+pub fn unread(name: &str, script: &str) -> Option<String> {
+    let is_foreign = script.lines().any(|line| line.starts_with("#PBS") || line.starts_with("#BSUB"));
+    is_foreign
+        .then(|| format!("`{name}`: its #PBS or #BSUB lines are ignored; write them as #MILLGRID or #SBATCH lines"))
 }
 
 fn translate(words: &[String]) -> Option<Vec<String>> {

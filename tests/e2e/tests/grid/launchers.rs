@@ -23,7 +23,7 @@ fn a_step_describes_itself_to_pytorch_and_ends_on_all_nodes() {
 show='echo $RANK/$WORLD_SIZE $NODE_RANK.$LOCAL_RANK $PET_NODE_RANK/$PET_NNODES $A'
 millgrid-rsh node-1 "$show"
 srun -n 4 --export=ALL,A=a sh -c "$show" | sort
-WORLD_SIZE=9 A=a srun -n 1 -r 1 --export=NONE sh -c "$show"
+WORLD_SIZE=9 A=a PMI_RANK=7 srun -n 1 -r 1 --export=NONE sh -c "$show \$PMI_RANK"
 srun sh -c "$show" --standalone | sort
 CUDA_VISIBLE_DEVICES=4,5,6,7 srun -N 1 -n 2 -w "$(uname -n)" --gpus-per-task=2 printenv CUDA_VISIBLE_DEVICES | sort
 srun --wait 1 sh -c 'trap "" TERM; [ $RANK = 0 ] || sleep 600; true'; echo $?
@@ -32,7 +32,7 @@ srun --wait 1 sh -c 'trap "" TERM; [ $RANK = 0 ] || sleep 600; true'; echo $?
     let expected = [
         "1/2 1.0 1/2\n",
         "0/4 0.0 0/4 a\n1/4 0.1 1/4 a\n2/4 1.0 2/4 a\n3/4 1.1 3/4 a\n",
-        "0/9 0.0 0/1\n",
+        "0/9 0.0 0/1 7\n",
         "0/2 0.0 0/1\n1/2 1.0 0/1\n",
         "4,5\n6,7\n137\n",
     ];

@@ -42,7 +42,7 @@ fn lightning_trains_on_two_nodes() {
 #[test]
 fn lightning_requeues_itself_and_resumes() {
     let Some(python) = python() else { return };
-    let script = format!("#SBATCH --ntasks-per-node=1 --time=2 --signal=SIGUSR1@20\nsrun {python} train.py 1");
+    let script = format!("#SBATCH --ntasks-per-node=1 --time=4 --signal=SIGUSR1@20\nsrun {python} train.py 1");
     let output = sbatch(&two_workers(), &script);
     assert!(output.ends_with("ranks [0, 1] agree True resumed True\n"), "{output}");
 }

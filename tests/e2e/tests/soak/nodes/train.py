@@ -22,7 +22,8 @@ class Model(lightning.LightningModule):
         self.first_step = self.global_step
 
     def training_step(self, batch):
-        time.sleep(0.5)
+        # Lightning hangs if the signal reaches its ranks on different sides of an exchange of gradients.
+        time.sleep(2)
         self.trainer.should_stop = not ENDLESS and self.global_step > self.first_step
         return self.layer(batch).square().mean()
 
