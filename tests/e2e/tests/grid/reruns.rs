@@ -46,6 +46,8 @@ fn two_retries_complete_a_sweep_of_20_and_its_good_tasks_run_once() {
     assert_eq!(revisions[0]["project_hash"], revisions[1]["project_hash"]);
     assert_ne!(revisions[1]["project_hash"], revisions[2]["project_hash"]);
 
+    // An owner's newest job stays in memory.
+    shell("millgrid submit -- true").ok();
     grid.millgrid(["cluster", "history", "--keep", "0"]).ok();
     until("the job is in the history", SHORT_TIMEOUT, || shell("millgrid retry 1 --failed").stderr.contains("history"));
     shell("millgrid job fetch 1 --to later; diff -r out later").ok();
