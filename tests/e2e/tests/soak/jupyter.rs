@@ -3,7 +3,6 @@
 use std::{fs, net::TcpListener, time::Duration};
 
 use e2e::{CommandLine, Grid, Options, Running, eventually};
-use rustix::process::Signal;
 
 /// Starts a kernel over HTTP, and has it evaluate an expression over a WebSocket.
 const CLIENT: &str = r#"
@@ -40,6 +39,6 @@ fn a_jupyter_kernel_answers_through_a_forwarded_port() {
     });
     let client = "uv run --system-certs --no-project --python /usr/bin/python3 --with websocket-client client.py";
     assert_eq!(grid.shell(&format!("{client} {address}")).ok().stdout, "(42, '1')\n");
-    run.signal(Signal::INT);
+    grid.millgrid(["cancel", "1"]).ok();
     grid.wait_for_state(1, "cancelled", TIMEOUT);
 }
