@@ -130,6 +130,7 @@ pub fn assemble(
     notes.extend(options.environment_notes(python_environment.as_ref())?);
     former.environment = options.requirements.as_ref().and_then(Upload::former);
     let project = options.ship.as_ref().and_then(Upload::local);
+    let script_path = script.as_ref().and_then(|script| script.path_in(project)).unwrap_or_default();
     let mut sources =
         Vec::from_iter(project.map(|local| archive::Source { local: local.into(), path: PROJECT_PATH.to_owned() }));
     for staged in std::mem::take(&mut options.input) {
@@ -167,6 +168,7 @@ pub fn assemble(
         queue: options.queue.take().or(queue.map(str::to_owned)).unwrap_or_default(),
         command,
         script: script.map(|script| Bytes::from(script.body)).unwrap_or_default(),
+        script_path,
         array: ranges,
         max_running: limit.unwrap_or_default(),
         inputs,

@@ -7,8 +7,8 @@ use proto::{
     v1::{JobChange, JobSpec, PythonEnvironment},
 };
 
-use super::{build, options::Options, placeholders, project::Upload, send};
-use crate::{connection::context::Context, failure::Failure, grammar::pairs::Variable, local::files};
+use super::{build, options::Options, placeholders, project::Upload, script, send};
+use crate::{connection::context::Context, failure::Failure, grammar::pairs::Variable};
 
 /// The change that sets variables of the job `spec`.
 pub fn variables(env: Vec<Variable>, spec: &JobSpec) -> Result<JobChange, Failure> {
@@ -49,7 +49,13 @@ impl<'a> NewProject<'a> {
             }
         };
         change.project = new.project().cloned();
-        self.note_old_code(old, context);
+        if old.fork_server.is_some() {
+            context.note("warning: Python functions that were sent by value, as from `__main__`, stay as submitted");
+        } else if let Some(script) = self.script(&old.script_path)? {
+            change.script = script.into();
+        } else if !old.script.is_empty() {
+            context.note("warning: the job's script didn't come from its project, and stays as it was submitted");
+        }
         let archives = old.archives.iter().map(|archive| &archive.path).filter(|path| *path != PROJECT_PATH);
         for path in old.files.iter().map(|file| &file.path).chain(archives) {
             let is_environment =
@@ -66,20 +72,16 @@ impl<'a> NewProject<'a> {
         Ok(())
     }
 
-    /// Warns about code that is part of the job itself, and that a new project therefore doesn't replace.
-    fn note_old_code(&self, old: &JobSpec, context: &Context) {
-        // A job has its script's name by default.
-        let script = self.directory.join(&old.name);
-        let is_same = || {
-            script.is_file() && files::read_bounded(Some(&script), old.script.len()).is_ok_and(|now| now == old.script)
-        };
-        if old.fork_server.is_some() {
-            context.note("warning: Python functions that were sent by value, as from `__main__`, stay as submitted");
-        } else if !old.script.is_empty() && !is_same() {
-            context.note(
-                "warning: the job's script stays as it was submitted; to run it from the project, submit `-- ./SCRIPT`",
-            );
+    /// The new text of a script that the project has at this path. Its directives aren't applied again.
+    fn script(&self, path: &str) -> Result<Option<Vec<u8>>, Failure> {
+        if path.is_empty() {
+            return Ok(None);
         }
+        let mut script = script::read(&self.directory.join(path).to_string_lossy()).map_err(|failure| {
+            failure.hint("the job runs this script of its project; correct it, or submit a new job")
+        })?;
+        script.choose_interpreter(Some(self.directory));
+        Ok(script.path_in(Some(self.directory)).map(|_| script.body))
     }
 
     /// The options that would submit this project with such an environment.

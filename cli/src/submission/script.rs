@@ -37,7 +37,9 @@ impl Script {
         let Some((_, program)) = INTERPRETERS.iter().find(|(known, _)| extension.eq_ignore_ascii_case(known)) else {
             return;
         };
-        if let Some(path) = project.and_then(|project| shipped_path(project, file)) {
+        if let Some(path) = self.path_in(project)
+            && let Ok(path) = shlex::try_quote(&path)
+        {
             self.body = format!("exec {program} ./{path} \"$@\"\n").into_bytes();
             return;
         }
@@ -46,14 +48,13 @@ impl Script {
             .push(format!("`{}` has no `#!` line, so `{line}` is added; its line numbers grow by one", self.name));
         self.body = [line.as_bytes(), b"\n", &self.body].concat();
     }
-}
 
-/// A file's path in the project, quoted for a shell; `None` unless it is shipped.
-fn shipped_path(project: &Path, file: &Path) -> Option<String> {
-    let file = file.canonicalize().ok()?;
-    let path = file.strip_prefix(project.canonicalize().ok()?).ok()?;
-    let quoted = shlex::try_quote(path.to_str()?).ok()?.into_owned();
-    archive::lines_to_ship(project, path)?.is_empty().then_some(quoted)
+    /// The script's path in the project; `None` unless it is shipped.
+    pub fn path_in(&self, project: Option<&Path>) -> Option<String> {
+        let (project, file) = (project?, self.file.as_ref()?.canonicalize().ok()?);
+        let path = file.strip_prefix(project.canonicalize().ok()?).ok()?;
+        archive::lines_to_ship(project, path)?.is_empty().then_some(path.to_str()?.to_owned())
+    }
 }
 
 /// Reads a script; `-` is stdin.

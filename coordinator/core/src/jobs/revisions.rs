@@ -165,7 +165,10 @@ fn current_spec(state: &State, job: u64) -> Result<JobSpec, Refusal> {
     Ok(spec)
 }
 
-fn changed(mut spec: JobSpec, JobChange { project, files, image, env }: JobChange) -> JobSpec {
+fn changed(mut spec: JobSpec, JobChange { project, files, image, env, script }: JobChange) -> JobSpec {
+    if !script.is_empty() && !spec.script.is_empty() {
+        spec.script = script;
+    }
     if let Some(project) = project {
         let project = Archive { path: PROJECT_PATH.to_owned(), ..project };
         match spec.archives.iter_mut().find(|archive| archive.path == PROJECT_PATH) {

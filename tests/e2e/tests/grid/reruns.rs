@@ -87,7 +87,7 @@ fn run_says_why_it_waits_and_show_says_what_the_task_uses() {
 }
 
 #[tokio::test]
-async fn a_new_project_brings_its_requirements_but_no_other_input() {
+async fn a_new_project_brings_its_script_and_requirements_but_no_other_input() {
     let grid = Grid::shared();
     let retried = shell_of(&grid, "rerun-cat")(
         "echo a | tee job.sh needs.txt > data
@@ -95,11 +95,12 @@ async fn a_new_project_brings_its_requirements_but_no_other_input() {
          millgrid cancel last; echo numpy | tee job.sh needs.txt > data
          millgrid retry last --ship . --image s3://dev/new:1; millgrid cancel last",
     );
-    let job_id = retried.ok().complains(&["`data` was sent apart", "script stays"]).id();
+    let job_id = retried.ok().complains(&["`data` was sent apart"]).id();
     let client = User::new(&grid, "rerun-cat", "submitter")
         .connect(grid.variable("MILLGRID_ENDPOINT").split(',').next().unwrap());
     let spec = client.jobs().get(GetJobRequest { job_id, last: false }).await.unwrap().spec.unwrap();
     let sizes = Vec::from_iter(spec.files.iter().map(|file| (file.path.as_str(), file.blob.as_ref().unwrap().size)));
+    assert_eq!(spec.script, "numpy\n");
     assert_eq!(sizes, [("data", 2), ("needs.txt", 6)]);
     assert_eq!(spec.image.unwrap().reference, "s3://dev/new:1");
 }

@@ -160,7 +160,7 @@ fn key(cluster: &str, task: &Task, versions: &Versions) -> Result<Bytes, GrantEr
 /// one is safe by default, unless it is a name for something that changes: that belongs in [`Versions`] too.
 fn significant_spec(task: &Task) -> Result<JobSpec, GrantError> {
     let (mut spec, values) = (task.job.spec.clone().unwrap_or_default(), Values::new(task)?);
-    (spec.name, spec.labels, spec.priority, spec.parent, spec.grant) = Default::default();
+    (spec.name, spec.labels, spec.priority, spec.parent, spec.grant, spec.script_path) = Default::default();
     (spec.resources, spec.alternatives, spec.licenses, spec.max_running, spec.max_failures) = Default::default();
     (spec.time_limit, spec.queue_time_limit, spec.total_time_limit, spec.grace) = Default::default();
     (spec.retry, spec.at_most_once, spec.array, spec.after, spec.hold) = Default::default();

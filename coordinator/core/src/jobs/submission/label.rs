@@ -9,4 +9,3 @@ pub(crate) fn require_label(job: &mut JobSubmission, label: &str) {
         job.constraints.push(is_on);
     }
 }
-
