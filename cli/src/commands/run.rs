@@ -45,10 +45,16 @@ pub struct Args {
     #[arg(long, value_name = "ID", help_heading = "Job")]
     request_id: Option<String>,
     /// Download the job's outputs into this directory when it ends
-    #[arg(long, value_name = "DIR", help_heading = "Inputs and outputs")]
+    #[arg(
+        long,
+        env = "MILLGRID_SUBMIT_FETCH",
+        hide_env = true,
+        value_name = "DIR",
+        help_heading = "Inputs and outputs"
+    )]
     fetch: Option<PathBuf>,
     /// Make a port of the task available on this machine, e.g. for Jupyter; may be repeated
-    #[arg(long, value_name = "[LOCAL:]PORT", help_heading = "Job")]
+    #[arg(long, env = "MILLGRID_SUBMIT_FORWARD", hide_env = true, value_name = "[LOCAL:]PORT", help_heading = "Job")]
     forward: Vec<Ports>,
     /// Script to upload and run (- is stdin), and its arguments
     #[arg(value_name = "SCRIPT", help_heading = "Job")]

@@ -68,7 +68,13 @@ pub struct Args {
     #[arg(long, env = "MILLGRID_SUBMIT_FOLLOW", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue, help_heading = "Job")]
     follow: bool,
     /// Like --wait, and then download the outputs into this directory; each of several jobs gets DIR/ID
-    #[arg(long, value_name = "DIR", help_heading = "Inputs and outputs")]
+    #[arg(
+        long,
+        env = "MILLGRID_SUBMIT_FETCH",
+        hide_env = true,
+        value_name = "DIR",
+        help_heading = "Inputs and outputs"
+    )]
     fetch: Option<PathBuf>,
 }
 

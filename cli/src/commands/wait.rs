@@ -225,10 +225,12 @@ pub fn why(job: &Job) -> Option<String> {
     let detail = detail.or(Some(job.reason.as_str()).filter(|reason| !reason.is_empty()));
     let detail = detail.map(|detail| format!(": {detail}")).unwrap_or_default();
     let cause = if cause.is_empty() || cause == state { String::new() } else { format!(" ({cause}{signal})") };
-    let count = job.tasks.unwrap_or_default().failed;
+    let failed = job.tasks.unwrap_or_default().failed;
+    let count = failure.filter(|_| job.nodes == 0 && job.failures.len() > 1).map_or(failed, |failure| failure.count);
+    let others = if count < failed { format!("; {} more failed in other ways", failed - count) } else { String::new() };
     let of =
         if job.task_count > 1 && count > 0 { format!(", {count} of {} tasks", job.task_count) } else { String::new() };
-    Some(format!("job {} {state}{cause}{of}{detail}", job.id))
+    Some(format!("job {} {state}{cause}{of}{detail}{others}", job.id))
 }
 
 /// Ends when the user presses Ctrl-C, or somebody asks this process to end.

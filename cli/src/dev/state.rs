@@ -91,7 +91,10 @@ impl State {
     }
 
     /// Fails if other users can't traverse a parent folder: sandboxed tasks could not reach their directories.
+    /// Missing parents are created so that they can.
     pub fn check_way(&self) -> Result<(), DevError> {
+        let parent = self.path.parent().unwrap_or(&self.path);
+        fs::DirBuilder::new().recursive(true).mode(0o711).create(parent).map_err(DevError::file("make", parent))?;
         let is_closed =
             |folder: &&Path| fs::metadata(folder).is_ok_and(|found| found.permissions().mode() & 0o001 == 0);
         match self.path.ancestors().skip(1).find(is_closed) {

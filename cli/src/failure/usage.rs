@@ -30,6 +30,9 @@ pub fn of(error: &clap::Error) -> (String, String) {
     };
     let hint = match suggestion.as_deref() {
         Some("--timeout") => "did you mean `--timeout`? It limits only this command; `--time` limits tasks".to_owned(),
+        Some("--output") if message.contains("--out'") => {
+            "`--out` is an option of `submit` and `run`; `--output` sets the format".to_owned()
+        }
         Some(word) => format!("did you mean `{word}`?"),
         None => valid.unwrap_or_default(),
     };

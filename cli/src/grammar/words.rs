@@ -45,7 +45,9 @@ pub fn job_state(text: &str) -> Result<JobState, Malformed> {
 /// The word that somebody may have meant, if one is near enough.
 pub fn nearest<'w>(word: &str, known: impl Iterator<Item = &'w str>) -> Option<&'w str> {
     let likeness = |known: &str| strsim::jaro_winkler(word, known);
-    known.filter(|known| likeness(known) > 0.8).max_by(|one, other| likeness(one).total_cmp(&likeness(other)))
+    known
+        .filter(|known| likeness(known) > 0.8 || strsim::osa_distance(word, known) == 1)
+        .max_by(|one, other| likeness(one).total_cmp(&likeness(other)))
 }
 
 #[cfg(test)]

@@ -104,7 +104,8 @@ pub fn assemble(
     let (mut notes, mut placement) = (Vec::new(), None);
     if let Some(script) = &mut script {
         options = options.over(std::mem::take(&mut script.options));
-        script.choose_interpreter(options.ship.as_ref().and_then(Upload::local));
+        let is_plain = options.image.is_none() && options.chdir.is_none();
+        script.choose_interpreter(options.ship.as_ref().and_then(Upload::local), is_plain);
         placement = script.slurm.take().map(|(shape, placement)| sbatch::complete(&mut options, shape, placement));
         notes = std::mem::take(&mut script.notes);
     }

@@ -51,7 +51,7 @@ impl<'a> NewProject<'a> {
         change.project = new.project().cloned();
         if old.fork_server.is_some() {
             context.note("warning: Python functions that were sent by value, as from `__main__`, stay as submitted");
-        } else if let Some(script) = self.script(&old.script_path)? {
+        } else if let Some(script) = self.script(old)? {
             change.script = script.into();
         } else if !old.script.is_empty() {
             context.note("warning: the job's script didn't come from its project, and stays as it was submitted");
@@ -72,15 +72,16 @@ impl<'a> NewProject<'a> {
         Ok(())
     }
 
-    /// The new text of a script that the project has at this path. Its directives aren't applied again.
-    fn script(&self, path: &str) -> Result<Option<Vec<u8>>, Failure> {
+    /// The new text of a job's script, if that came from its project. Its directives aren't applied again.
+    fn script(&self, old: &JobSpec) -> Result<Option<Vec<u8>>, Failure> {
+        let path = &old.script_path;
         if path.is_empty() {
             return Ok(None);
         }
         let mut script = script::read(&self.directory.join(path).to_string_lossy()).map_err(|failure| {
             failure.hint("the job runs this script of its project; correct it, or submit a new job")
         })?;
-        script.choose_interpreter(Some(self.directory));
+        script.choose_interpreter(Some(self.directory), old.image.is_none() && old.chdir.is_empty());
         Ok(script.path_in(Some(self.directory)).map(|_| script.body))
     }
 

@@ -29,11 +29,24 @@ pub struct Script {
 }
 
 impl Script {
-    /// Gives a file without a `#!` line to its language's interpreter. A file of the shipped project runs in its place
-    /// there, so that it finds the modules beside it.
-    pub fn choose_interpreter(&mut self, project: Option<&Path>) {
-        let Some(file) = self.file.as_deref().filter(|_| !self.body.starts_with(b"#!")) else { return };
-        let extension = file.extension().unwrap_or_default();
+    /// Gives a file without a `#!` line to its language's interpreter. Such a file of the shipped project runs in its place
+    /// there, so that it finds the modules beside it. So does a Python file with that line, if the job `is_plain`: it has
+    /// no image, which may lack a shell, and no other working directory.
+    pub fn choose_interpreter(&mut self, project: Option<&Path>, is_plain: bool) {
+        let extension = self.file.as_deref().and_then(Path::extension).unwrap_or_default();
+        let text = String::from_utf8_lossy(&self.body).into_owned();
+        if let Some(line) = text.lines().next().and_then(|line| line.strip_prefix("#!")) {
+            // The kernel passes everything after the interpreter as one argument.
+            let words = line.trim().splitn(2, [' ', '\t']).map(str::trim);
+            if is_plain
+                && extension == "py"
+                && let Some(path) = self.path_in(project)
+                && let Ok(command) = shlex::try_join(words.chain([format!("./{path}").as_str()]))
+            {
+                self.body = format!("exec {command} \"$@\"\n").into_bytes();
+            }
+            return;
+        }
         let Some((_, program)) = INTERPRETERS.iter().find(|(known, _)| extension.eq_ignore_ascii_case(known)) else {
             return;
         };

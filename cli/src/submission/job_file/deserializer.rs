@@ -7,7 +7,10 @@ use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, IntoDeser
 use serde_json::Value;
 use toml::de::DeValue;
 
-use super::document::{Field, kind};
+use super::{
+    document::{Field, kind},
+    schema::keys_of_flags,
+};
 use crate::failure::Failure;
 
 /// A struct's field of this name gets all keys that its other fields don't. `#[serde(flatten)]` would lose their positions.
@@ -101,7 +104,16 @@ impl<'de> Deserializer<'de> for &Field<'_> {
             (rest.key, rest.taken) = (FLATTENED, own);
             entries.push(rest);
         } else if let Some(unknown) = others.first() {
-            return Err(unknown.unknown(&[self.taken, keys].concat()).into());
+            let failure = unknown.unknown(&[self.taken, keys].concat());
+            // The user may have written a flag's name.
+            let key = keys_of_flags()
+                .remove(&unknown.key.replace('_', "-"))
+                .filter(|key| key != unknown.key && keys.contains(&"resources"));
+            return Err(match key {
+                Some(key) => failure.hint(format!("did you mean `{key}`?")),
+                None => failure,
+            }
+            .into());
         }
         Children::visit(entries, false, |entries| visitor.visit_map(entries))
     }

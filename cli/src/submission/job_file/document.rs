@@ -129,8 +129,10 @@ impl<'d> Field<'d> {
     pub fn unknown(&self, known: &[&str]) -> Failure {
         let (place, excerpt) = self.document.show(&self.key_span);
         let failure = Failure::usage("", format!("{place}: there is no field `{}`", self.name)).excerpt(excerpt);
+        let is_path = ["inputs", "outputs"].iter().any(|table| self.name.split('.').rev().nth(2) == Some(table));
         failure.hint(match words::nearest(self.key, known.iter().copied()) {
             Some(near) => format!("did you mean `{near}`?"),
+            None if is_path => format!("put a path with a dot in quotes; valid fields: {}", known.join(", ")),
             None => format!("valid fields: {}", known.join(", ")),
         })
     }

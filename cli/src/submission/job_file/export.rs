@@ -50,7 +50,13 @@ pub fn write(id: u64, spec: &JobSpec) -> Result<String, Failure> {
     };
     let mut job = job.serialize(ValueSerializer::new()).map_err(|error| cannot(&error.to_string()))?;
     prune(&mut job);
-    Ok(format!("schema = \"{SCHEMA}\"\nname = {}\n\n[[job]]\n{}", Value::from(&spec.name), lines(&job)))
+    let origin = match spec.script_path.as_str() {
+        "" => String::new(),
+        path => {
+            format!("# `script` was made from {path:?}. To run a changed one, replace it with `script.file = PATH`.\n")
+        }
+    };
+    Ok(format!("schema = \"{SCHEMA}\"\nname = {}\n\n[[job]]\n{origin}{}", Value::from(&spec.name), lines(&job)))
 }
 
 /// Removes the keys that are false or empty, and returns whether anything is left.

@@ -376,3 +376,13 @@ fn a_file_that_several_jobs_share_is_kept_once() {
     assert!(jobs.iter().all(|built| built.spec.files.len() == 1));
     assert_eq!(jobs.into_iter().flat_map(|built| built.chunks.read().unwrap()).count(), 1);
 }
+
+#[test]
+fn a_hint_names_the_key_or_job_that_was_meant() {
+    for (line, expected) in
+        [("mem = '1G'", "`resources.mem`"), ("outputs.all.txt = true", "in quotes"), ("inputs.x = 'job:mpa/'", "`map`")]
+    {
+        let failure = read_text(&format!("[[job]]\nid = 'map'\ncommand = ['x']\n{line}"), &[]).unwrap_err();
+        assert!(failure.hint_text().contains(expected), "{line}: {}", failure.hint_text());
+    }
+}

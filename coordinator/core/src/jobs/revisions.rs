@@ -99,7 +99,7 @@ fn admit(context: &Context, asker: &CallOrigin, job: u64, change: JobChange) -> 
     if spec == before && !names_image {
         return Ok(None);
     }
-    check_additions(&before, &spec)?;
+    check_additions(job, &before, &spec)?;
     spec.grant = authorization::encoded_grant(&asker.caller);
     let mut encoded = spec.encode_to_vec();
     if state.has_legacy_syntax(job, &encoded) {
@@ -115,7 +115,7 @@ fn admit(context: &Context, asker: &CallOrigin, job: u64, change: JobChange) -> 
 }
 
 /// Refuses a first project or image for a job whose paths were fixed without one.
-fn check_additions(before: &JobSpec, after: &JobSpec) -> Result<(), Refusal> {
+fn check_additions(job: u64, before: &JobSpec, after: &JobSpec) -> Result<(), Refusal> {
     let added = match (before.project(), after.project(), &before.image, &after.image) {
         (None, Some(_), ..) => "a project",
         (.., None, Some(_)) => "an image",
@@ -126,7 +126,7 @@ fn check_additions(before: &JobSpec, after: &JobSpec) -> Result<(), Refusal> {
         ("", Some(_)) => "its Python calls have fixed import paths".to_owned(),
         (directory, _) => format!("it runs in `{directory}`"),
     };
-    Err(refusal::invalid("change", format!("a retry can't add {added} to this job: {why}"), "submit it as a new job"))
+    Err(refusal::invalid("change", format!("a retry can't add {added} to job {job}: {why}"), "submit it as a new job"))
 }
 
 /// All revisions of a job; none if it was never changed. `may_read` is whether the caller may read the job's spec.

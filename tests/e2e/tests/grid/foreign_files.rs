@@ -19,6 +19,8 @@ fn a_python_file_needs_no_interpreter_line() {
     let shipped = "mkdir -p app/src; cp answer.py app/src; echo 'import answer' > app/src/main.py
         millgrid run --ship app app/src/main.py";
     assert_eq!(grid.shell(shipped).ok().stdout, "42\n");
+    let with_line = "sed -i '1i#!/usr/bin/env python3' app/src/main.py; millgrid run --ship app app/src/main.py";
+    assert_eq!(grid.shell(with_line).ok().stdout, "42\n");
 }
 
 #[test]
