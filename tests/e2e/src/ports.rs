@@ -16,5 +16,6 @@ pub fn next() -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let slot = NEXT.fetch_add(1, Ordering::Relaxed) % SLOTS;
     let block = process::id() % 5;
-    u16::try_from(11_000 + block * 200 + slot * 4).expect("it is below 12,000")
+    // `dev` shifts by ten. A shifted grid must meet all ports of another or none, or it could take a killed coordinator's.
+    u16::try_from(11_000 + block * 200 + slot / 3 * 10 + slot % 3 * 3).expect("it is below 12,000")
 }

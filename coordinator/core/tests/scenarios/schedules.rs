@@ -3,7 +3,9 @@
 use coordinator_core::{CallId, Effect, Input, Settings};
 use proto::{
     Timestamp,
-    internal::{Caller, Grant, MemberReport, Refusal, call_request::Request, call_response::Response},
+    internal::{
+        Caller, Grant, MemberReport, Refusal, call_request::Request, call_response::Response, command::Command,
+    },
     v1::{self, JobSpec, JobState, Overlap, Role, RoleBinding, SetScheduleRequest, SlotReason, UserRole},
 };
 
@@ -463,4 +465,24 @@ fn an_extra_run_counts_against_the_rate_of_submits_but_its_repeat_does_not() {
     grid.pass_seconds(1);
     grid.call(&admin(), run("b")).unwrap();
     assert_eq!(grid.jobs(), 2);
+}
+
+#[test]
+fn an_expression_that_an_earlier_release_stored_is_not_translated_when_it_is_set_again() {
+    const FIRST_SUNDAY: &str = "0 0 1-7 * */7";
+    let mut grid = Grid::new();
+    assert_eq!(grid.set(&admin(), every(FIRST_SUNDAY)).cron, "0 0 1-7 * +*/7");
+    for bytes in &mut grid.harness.log {
+        let Ok(mut entry) = proto::entry::decode(bytes) else { continue };
+        for command in &mut entry.commands {
+            if let Some(Command::SetSchedule(set)) = &mut command.command {
+                set.definition.as_mut().unwrap().cron = FIRST_SUNDAY.to_owned();
+            }
+        }
+        *bytes = proto::entry::encode(&entry);
+    }
+    grid.fail_over();
+    let again = grid.set(&admin(), every(FIRST_SUNDAY));
+    assert_eq!(again.cron, FIRST_SUNDAY);
+    assert!(again.warnings.iter().any(|warning| warning.contains("earlier release")));
 }

@@ -353,6 +353,7 @@ impl Pair {
         }
         // Room that is kept for a job stays free.
         let kept: BTreeSet<u64> = self.state.reservations().iter().flat_map(|one| one.sessions.clone()).collect();
+        let reserving: Vec<usize> = self.state.reservations().iter().map(|one| one.job_id as usize - 1).collect();
         let asked: u32 = planned.grants.iter().map(|run| run.tasks.unwrap().count).sum();
         let proposed = planned.grants.clone();
         let granted = self.grant(planned.grants);
@@ -360,7 +361,13 @@ impl Pair {
         for session in 1..=self.grid.sessions.len() {
             let accepts = self.grid.live(session) && !self.grid.sessions[session - 1].draining;
             for (id, job) in self.grid.jobs.iter().enumerate().filter(|(_, job)| accepts && job.released && !job.held) {
-                let room = self.grid.has_room(id);
+                let reserves_its_limit = |other: &usize| {
+                    let (own, theirs) = (&job.asked, &self.grid.jobs[*other].asked);
+                    *other != id
+                        && (own.license.min(theirs.license) > 0
+                            || (own.aside && theirs.aside && self.grid.max_running > 0))
+                };
+                let room = self.grid.has_room(id) && !reserving.iter().any(reserves_its_limit);
                 let fits = |ordinal: usize| {
                     job.tasks[ordinal].at == TaskStage::Pending && self.grid.fits(session, job, ordinal)
                 };

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use e2e::{CommandLine, Grid, Options, until};
+use e2e::{Grid, Options, until};
 
 use crate::SHORT_TIMEOUT;
 
@@ -43,5 +43,7 @@ fn results_outlast_the_move_to_the_history_and_expire_afterwards() {
         "302\n"
     );
     grid.shell(&format!("millgrid job clean {many}")).ok().complains(&["302 files"]);
+    // An agent remembers the former quota for half a minute.
+    grid.dev("restart", &["worker-1"]).ok();
     run("-- touch f").exits(125).complains(&["millgrid job clean"]);
 }
