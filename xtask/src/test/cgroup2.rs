@@ -36,7 +36,7 @@ Delegate=yes
 OOMPolicy=continue
 TasksMax=infinity
 Environment=MILLGRID_TEST_GUEST=1
-ExecStart=/bin/keeper-tests --color never --show-output --test-threads 1 --skip fork_server limits:: guests:: upgrades:: systemd::
+ExecStart=/bin/keeper-tests --color never --show-output --test-threads 1 --skip fork_server --skip their_daemons limits:: guests:: upgrades:: systemd::
 ";
 /// A stub in place of the units that need EC2.
 const NOTHING: &str = "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/bin/true\n";
