@@ -15,7 +15,10 @@ mod vars;
 #[cfg(test)]
 mod tests;
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    rc::Rc,
+};
 
 use proto::v1::submit_jobs_request::Edge;
 use toml::{Spanned, de::DeValue};
@@ -162,6 +165,9 @@ fn split_resources(value: &mut DeValue<'_>) {
     let Some([first, rest @ ..]) = resources.get_ref().as_array().map(|list| &list[..]) else { return };
     let (span, rest) = (resources.span(), DeValue::Array(rest.iter().cloned().collect()));
     *resources = first.clone();
+    while let Some(inner) = resources.get_ref().as_array().and_then(|list| list.first()) {
+        *resources = inner.clone();
+    }
     if table.get("alternatives").is_none_or(|other| other.span().start < span.start) {
         table.insert(Spanned::new(span.clone(), "alternatives".into()), Spanned::new(span, rest));
     }
@@ -200,13 +206,13 @@ fn tables<'d>(root: &Field<'d>, folder: &Path, above: &Options) -> Result<(JobFi
         }
     }
     if let Some(mut defaults) = root.get("defaults") {
-        defaults.inherited = shared.into();
+        defaults.inherited = inheritable(shared);
         shared = defaults.entries()?;
     }
     let Some(mut jobs) = root.get("job") else { return Ok((top, Vec::new())) };
     match jobs.value.get_ref().as_array().map(|all| all.len()) {
         None => return Err(jobs.wrong("not a list of jobs; begin each with `[[job]]`, in double brackets")),
-        Some(..=MAX_JOBS) => jobs.inherited = shared.into(),
+        Some(..=MAX_JOBS) => jobs.inherited = inheritable(shared),
         Some(count) => {
             return Err(jobs
                 .wrong(format!("{count} jobs, {MAX_JOBS} at most"))
@@ -216,4 +222,16 @@ fn tables<'d>(root: &Field<'d>, folder: &Path, above: &Options) -> Result<(JobFi
     let read = |field| Job::read(field, name.map(String::as_str), folder);
     let jobs = jobs.items()?.map(read).collect::<Result<_, _>>()?;
     Ok((top, jobs))
+}
+
+/// Drops an environment's file that a later `uv` or `pixi` has replaced, so that a job's `uv = false` doesn't restore it.
+fn inheritable(fields: Vec<Field<'_>>) -> Rc<[Field<'_>]> {
+    let replaces =
+        |field: &Field<'_>| matches!((field.key, field.value.get_ref()), ("uv" | "pixi", DeValue::Boolean(true)));
+    let last = fields.iter().rposition(replaces);
+    let kept = fields
+        .into_iter()
+        .enumerate()
+        .filter(|(at, field)| Some(*at) > last || !matches!(field.key, "requirements" | "conda"));
+    kept.map(|(_, field)| field).collect()
 }

@@ -167,6 +167,8 @@ const CONDITIONS: [(&str, DependencyCondition); 4] = [
 #[derive(Deserialize, JsonSchema)]
 #[schemars(untagged)]
 enum Condition {
+    #[schemars(skip)]
+    List(Vec<Condition>),
     Table {
         /// The other job must end with one of these exit codes. Like `--after-exit`.
         exit_code: ExitCodes<0>,
@@ -181,6 +183,7 @@ impl EntryForm for Condition {
         const UNKNOWN: &str = "unknown dependency condition; expected one of \"success\", \"any\", \"failed\", \"element\" \
             and { exit_code = [3] }";
         let (condition, exit_codes) = match self {
+            Self::List(all) => return OneOrMore::List(all).parse_entry(job),
             Self::Table { exit_code } => (DependencyCondition::ExitCode, exit_code.parse()?),
             Self::Text(text) => {
                 (CONDITIONS.iter().find(|(word, _)| *word == text).ok_or(Malformed::new(UNKNOWN))?.1, Vec::new())

@@ -386,3 +386,12 @@ fn a_hint_names_the_key_or_job_that_was_meant() {
         assert!(failure.hint_text().contains(expected), "{line}: {}", failure.hint_text());
     }
 }
+
+#[test]
+fn nested_lists_and_replaced_environments_keep_their_released_meaning() {
+    let text = "requirements = 'samples.csv'\ndefaults.uv = true\n[[job]]\ncommand = ['x']\nuv = false\n\
+                after = { 1 = [['any']] }\nresources = [[{ cpus = 2 }]]";
+    let spec = read_text(text, &[]).unwrap().jobs.remove(0).spec;
+    assert_eq!(spec.python_environment, None);
+    assert_eq!((spec.after[0].condition(), spec.resources.unwrap().cpu_milli), (DependencyCondition::Any, 2000));
+}
