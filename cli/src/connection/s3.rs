@@ -27,7 +27,7 @@ use crate::failure::Failure;
 
 /// Files above this size go up in parts.
 const PART_BYTES: u64 = 32 << 20;
-/// An upload has at most so many parts, by S3's rules.
+/// S3's limit on the parts of a multipart upload.
 const MAX_PARTS: u64 = 10_000;
 /// The number of parts that are transferred concurrently.
 const PARALLEL_PARTS: usize = 4;

@@ -55,7 +55,7 @@ pub async fn page(
     Ok(ListResultsResponse { files: objects.into_iter().map(file).collect(), next_page_token: String::new() })
 }
 
-/// The objects of a task that published so many that their list is on S3.
+/// Reads a task's outputs from a manifest that is stored on S3 because of its size.
 async fn read_manifest(store: &Store, stored: &StoredManifest) -> Result<Vec<OutputObject>, Failure> {
     let manifest = read_by_hash(store, &stored.url, &stored.hash).await?;
     let etags = match stored.etags_url.is_empty() {

@@ -6,7 +6,7 @@ use crate::{failure::Failure, tracking::follow::Printer};
 
 /// First window from the end of a stream, in bytes; it grows until it holds the lines.
 const FIRST_WINDOW: i64 = 64 << 10;
-/// Larger windows are not read: so many lines are no tail.
+/// The most bytes that are read from the end of a log to find its last lines.
 const MAX_WINDOW: i64 = 1 << 30;
 
 /// Prints the last lines of each selected stream, and leaves the request behind them.

@@ -504,7 +504,7 @@ impl Core {
     fn start_leading(&mut self, term: u64) {
         self.context.start_leading(term);
         self.sessions = Sessions::of_new_leader(self.context.state(), self.context.now_ms(), self.context.settings());
-        self.planning.schedule_reset();
+        self.planning.reset();
         self.pools.start_leading(term);
         self.tick_in_flight = false;
         self.marks.start_leading();
@@ -536,7 +536,7 @@ impl Core {
         self.progress = Progress::default();
         self.pools = Pools::default();
         self.schedules.resign();
-        self.planning.schedule_reset();
+        self.planning.reset();
     }
 
     fn arrived(&mut self, call: CallId, arrived: IncomingRequest) {

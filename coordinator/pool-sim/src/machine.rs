@@ -82,7 +82,7 @@ impl Machine {
     }
 
     /// Forgets the ended session and its attempts.
-    pub fn schedule_reset(&mut self) {
+    pub fn forget_session(&mut self) {
         let fresh = Self::new(std::mem::take(&mut self.name), std::mem::take(&mut self.worker), self.since_ms);
         *self = Self { call: self.call, reclaimed: self.reclaimed, ..fresh };
     }

@@ -25,7 +25,7 @@ proptest! {
         for operation in &operations {
             pair.step(operation);
         }
-        pair.schedule_reset();
+        pair.check_new_grid();
         pair.drain();
     }
 }

@@ -137,7 +137,7 @@ impl Frontend {
     /// Authorizes a call that bypasses the core. Only the core knows whether a worker holds the attempt that it names,
     /// and whether a client has any role.
     pub async fn check_caller(&self, extensions: &Extensions) -> Result<(), Status> {
-        if extensions.get::<AttemptKey>().is_some() || has_eviction_right(extensions)? {
+        if extensions.get::<AttemptKey>().is_some() || has_grant(extensions)? {
             self.unary(extensions, call_request::Request::GetFairShare(GetFairShareRequest {})).await?;
         }
         Ok(())
@@ -145,7 +145,7 @@ impl Frontend {
 
     /// Authorizes an admin-only call that bypasses the core.
     pub async fn check_admin(&self, extensions: &Extensions, call: &str) -> Result<(), Status> {
-        if has_eviction_right(extensions)? {
+        if has_grant(extensions)? {
             self.unary(extensions, call_request::Request::CheckAdmin(CheckAdminRequest { call: call.to_owned() }))
                 .await?;
         }
@@ -188,7 +188,7 @@ pub fn identity(extensions: &Extensions) -> Result<Arc<Identity>, Status> {
 }
 
 /// Whether the caller is a client with a grant. A hand-signed client certificate has none and is an admin's.
-fn has_eviction_right(extensions: &Extensions) -> Result<bool, Status> {
+fn has_grant(extensions: &Extensions) -> Result<bool, Status> {
     let identity = identity(extensions)?;
     Ok(identity.grant.is_some() && identity.role == Role::Client)
 }

@@ -23,7 +23,7 @@ use tokio::{sync::OnceCell, time::timeout};
 pub use self::{files::ListedObject, uploads::Upload};
 use crate::config::Config;
 
-/// The largest object or range that is read, whoever wrote it.
+/// The largest object or range that a coordinator reads.
 pub const MAX_BYTES: u64 = 64 << 20;
 /// Names in one folder that are read.
 const MAX_NAMES: usize = 200_000;

@@ -3,7 +3,7 @@
 //! Workers' reports and the upkeep of sessions go before submits. An entry is found again by its proposer and sequence;
 //! the log keeps the order of one leader's entries, so that a sequence which is passed over was lost.
 //!
-//! *Invariant*: no command is larger than [`limits::MAX_COMMAND_BYTES`], whoever proposes it. This module enforces that.
+//! *Invariant*: no command is larger than [`limits::MAX_COMMAND_BYTES`]. This module checks every proposal.
 
 mod size;
 

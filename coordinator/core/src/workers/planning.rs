@@ -29,7 +29,7 @@ pub(crate) struct Planning {
 }
 
 impl Planning {
-    pub(crate) fn schedule_reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         *self = Self { granted_tasks: self.granted_tasks, ..Self::default() };
     }
 

@@ -9,7 +9,7 @@ use crate::{
     pools::{MACHINE, set, strings, submit},
 };
 
-/// A leader whose pool is about to grow by so many machines.
+/// A leader whose pool is about to grow by the given number of machines.
 fn harness(machines: u32) -> Harness {
     let mut harness = Harness::new(Settings { fleet_batch: 100, ..settings() }).leading();
     let (groups, machine) = (strings(&["asg"]), Some(MACHINE));

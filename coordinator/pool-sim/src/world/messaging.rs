@@ -41,7 +41,7 @@ impl World<'_> {
             }
             LeaderOutput::Over(call) => {
                 if let Some(machine) = self.machine_of(call) {
-                    machine.schedule_reset();
+                    machine.forget_session();
                 }
             }
             LeaderOutput::Accepted(call, job) => {

@@ -14,7 +14,7 @@ use crate::{
 pub fn lost_members_return(seed: u64, plant: Plant) -> u64 {
     let mut world = World::new(seed, plant);
     world.run(9_000);
-    let mut former = world.schedule_reset();
+    let mut former = world.recover_from_one_disk();
     let mut arrived = 0;
     for _ in 0..15_000 {
         world.run(1);

@@ -172,7 +172,7 @@ impl World {
     /// and awaits others under the names of the lost. Whatever this disk had counts as promised from now on.
     ///
     /// Returns the lost members, running again as a world of their own: they were only believed to be gone.
-    pub fn schedule_reset(&mut self) -> World {
+    pub fn recover_from_one_disk(&mut self) -> World {
         let seed = self.dice.next();
         self.ids().into_iter().for_each(|id| self.crash(id, Crash::Power { seed }));
         let survivor = self.members.iter().position(|member| !member.is_ghost && member.has_joined()).unwrap();

@@ -51,7 +51,7 @@ impl State {
     /// Turns a lost grid's state into the first state of a new grid, which assigns no id up to `given`. `wall_ms` is in
     /// milliseconds since the Unix epoch. This change bypasses the log, so it must not be made to a state that is being
     /// replicated.
-    pub fn schedule_reset(&mut self, wall_ms: i64, given: HighestIds) -> Interrupted {
+    pub fn reset_for_new_grid(&mut self, wall_ms: i64, given: HighestIds) -> Interrupted {
         let silent_s = wall_ms.saturating_sub(self.wall_ms).max(0) as u64 / 1_000;
         self.wall_ms = self.wall_ms.max(wall_ms);
         let leased = self.sessions.values().flat_map(|session| session.holds.leases.iter());

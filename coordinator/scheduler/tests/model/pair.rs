@@ -53,13 +53,13 @@ impl Pair {
     }
 
     /// Checks that a copy of the state can found a new grid: consistent, without sessions, and with the same jobs.
-    pub fn schedule_reset(&self) {
-        let mut anew = self.state.clone();
+    pub fn check_new_grid(&self) {
+        let mut reset = self.state.clone();
         let newest = self.grid.jobs.len() as u64;
-        anew.schedule_reset(anew.wall_ms() + 5_000, HighestIds::default());
-        anew.check().unwrap();
-        assert_eq!((anew.sessions().count(), anew.job(newest + 1)), (0, None));
-        let pieces: Vec<Bytes> = anew.encode().collect();
+        reset.reset_for_new_grid(reset.wall_ms() + 5_000, HighestIds::default());
+        reset.check().unwrap();
+        assert_eq!((reset.sessions().count(), reset.job(newest + 1)), (0, None));
+        let pieces: Vec<Bytes> = reset.encode().collect();
         let read = State::decode(pieces.clone()).unwrap();
         read.check().unwrap();
         assert_eq!(read.encode().collect::<Vec<_>>(), pieces);

@@ -65,7 +65,7 @@ impl World {
             "ready" | "start" | "end" | "return" | "published" | "publish-failed" => Some(self.report(&line)),
             "history" if text == "history" => None,
             "restore" => {
-                self.state.schedule_reset(EPOCH_MS + time_ms as i64, HighestIds::default());
+                self.state.reset_for_new_grid(EPOCH_MS + time_ms as i64, HighestIds::default());
                 None
             }
             _ => schedules::command(text, &self.state).or_else(|| commands::read(text, &self.state)),

@@ -320,7 +320,7 @@ async fn begin(
     }
     let (jobs, sessions) = present.map_or((0, 0), |present| (present.first_job, present.first_session));
     let last_ms = state.wall_ms();
-    let interrupted = state.schedule_reset(clock::wall_ms(), HighestIds { jobs, sessions });
+    let interrupted = state.reset_for_new_grid(clock::wall_ms(), HighestIds { jobs, sessions });
     directory.prepare(&founding, snapshots::encode(&state))?;
     let given = state.given();
     let claim = Claim::new(&founding.cluster_id, std::slice::from_ref(&founding.first));

@@ -117,7 +117,7 @@ impl Users {
     /// machine: it hides the other open places, where a walk through a large `/tmp` could outlast the session.
     pub fn survey(&mut self, writable: Option<&[String]>) {
         self.open_places.retain(|place| writable.is_none_or(|paths| paths.iter().any(|path| place.starts_with(path))));
-        self.discover_members();
+        self.scan_used_ids();
     }
 
     /// The users that tasks can have.
@@ -162,14 +162,14 @@ impl Users {
                     return Ok(user);
                 }
             }
-            self.discover_members();
+            self.scan_used_ids();
         }
         let problem = format!("all users {range} have processes, or files in {}", OPEN_PLACES.join(", "));
         Err(io::Error::new(io::ErrorKind::ResourceBusy, problem))
     }
 
     /// Scans for ids that own files or IPC objects: at startup, and after each pass over the range.
-    fn discover_members(&mut self) {
+    fn scan_used_ids(&mut self) {
         let range = self.owners.range;
         self.looked_at = 0;
         self.taken = self.owners.users.values().copied().collect();
