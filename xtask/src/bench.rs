@@ -8,6 +8,7 @@ use std::{
 use anyhow::ensure;
 
 use crate::{
+    commit::Commit,
     process::{self, Interrupt},
     python::Environment,
     tools,
@@ -41,12 +42,21 @@ pub struct Options {
     /// Draw the figures of `peers` into this SVG file
     #[arg(long, value_name = "FILE")]
     chart: Option<PathBuf>,
+    /// Build this commit too, and measure the two builds in turns
+    #[arg(long, value_name = "COMMIT", conflicts_with = "chart")]
+    against: Option<String>,
+    /// The turns of each build
+    #[arg(long, value_name = "N", requires = "against", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
+    rounds: u32,
 }
 
 /// Replaces this process by the measuring one.
 pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> anyhow::Result<ExitCode> {
     let name = options.name.as_deref().unwrap_or_default();
     ensure!(options.chart.is_none() || name.starts_with("peers"), "only `bench peers` draws a chart");
+    let is_comparable = !["pools", "python", "peers"].iter().any(|group| name.starts_with(group));
+    ensure!(options.against.is_none() || is_comparable, "`--against` doesn't work with `pools`, `python` and `peers`");
+    let other = options.against.as_ref().map(|commit| Commit::find(workspace, interrupt, commit)).transpose()?;
     if name == "pools" {
         ensure!(options.output == "table", "`bench pools` prints a table alone");
         let mut compare = workspace.built("pool-sim", interrupt)?;
@@ -63,6 +73,9 @@ pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> a
         tools::apt(&PEERS, interrupt)?;
         bench.env("BENCH_PYTHON", python()?.python);
         bench.args(options.chart.iter().flat_map(|file| ["--chart".as_ref(), file.as_os_str()]));
+    }
+    if let Some(other) = other {
+        bench.arg("--against").arg(other.build(workspace, interrupt)?).arg(format!("--rounds={}", options.rounds));
     }
     bench.args(&options.name).args(["-o", &options.output]).env("MILLGRID_PROGRAM", workspace.program("millgrid"));
     // Cargo's library path would slow down every process that is started, including those of the baselines.

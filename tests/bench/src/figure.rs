@@ -99,6 +99,11 @@ impl Bar {
         Self { is_optional: true, ..self }
     }
 
+    /// The bar for the ratio to another build, with a tenth allowed for noise.
+    pub fn no_worse(self) -> Self {
+        Self { must: if self.bound == Bound::AtLeast { 0.9 } else { 1.1 }, aim: 1.0, ..self }
+    }
+
     /// The figure for the median of these samples; without samples it has no value.
     pub fn measured(self, samples: &[f64]) -> Figure {
         self.figure(samples, None)
@@ -211,6 +216,13 @@ mod tests {
         assert!(MOST.measured(&[200.0]).ok);
         assert!(!MOST.measured(&[201.0]).ok);
         assert!(Bar::at_least("c", "1/s", 200.0, 1000.0).measured(&[201.0]).ok);
+    }
+
+    #[test]
+    fn a_comparison_ignores_the_figures_own_target() {
+        let rate = Bar::at_least("a", "1/s", 200.0, 1000.0);
+        let verdicts = |bar: Bar| [80.0, 100.0, 120.0].map(|value| bar.no_worse().beside(&[value], &[100.0]).ok);
+        assert_eq!((verdicts(rate), verdicts(MOST)), ([false, true, true], [true, true, false]));
     }
 
     #[test]

@@ -21,7 +21,13 @@ mod staging;
 mod submits;
 mod waiting;
 
-use std::{fs, path::Path, process::Command, time::Duration};
+use std::{
+    fs,
+    panic::{AssertUnwindSafe, catch_unwind},
+    path::Path,
+    process::Command,
+    time::Duration,
+};
 
 use anyhow::{Context, ensure};
 
@@ -36,6 +42,30 @@ pub struct Measurement {
     pub bars: &'static [Bar],
     /// The measuring function, which starts and stops its own processes.
     pub measure: fn() -> anyhow::Result<Vec<Figure>>,
+}
+
+impl Measurement {
+    /// Runs the measurement and returns all its figures. After a failure they have no value and the reason goes to
+    /// stderr, so that the other measurements are still reported.
+    pub fn run(&self) -> Vec<Figure> {
+        let names: Vec<&str> = self.bars.iter().map(|bar| bar.name).collect();
+        eprintln!("measuring {}", names.join(", "));
+        let measured = match catch_unwind(AssertUnwindSafe(self.measure)) {
+            Ok(Ok(figures)) => figures,
+            Ok(Err(error)) => {
+                eprintln!("error: {error:#}: no value for {}", names.join(", "));
+                Vec::new()
+            }
+            // The panic has already printed its message.
+            Err(_) => {
+                eprintln!("error: no value for {}", names.join(", "));
+                Vec::new()
+            }
+        };
+        let found = |name: &str| measured.iter().find(|figure| figure.name == name).cloned();
+        let missed = |bar: &Bar| (!bar.is_optional).then(|| bar.measured(&[]));
+        self.bars.iter().filter_map(|bar| found(bar.name).or_else(|| missed(bar))).collect()
+    }
 }
 
 /// Measurements that run only on request, since they are long or need other programs, by the start of their figures' names.

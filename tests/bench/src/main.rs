@@ -1,20 +1,17 @@
 //! The figures of the README, measured on a grid of real processes on this machine.
 
 mod chart;
+mod comparison;
 mod figure;
 mod figures;
 mod load;
 
-use std::{
-    panic::{AssertUnwindSafe, catch_unwind},
-    path::PathBuf,
-    process::ExitCode,
-};
+use std::{path::PathBuf, process::ExitCode};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use clap::Parser;
 
-use crate::figure::{Bar, Figure, Report};
+use crate::figure::{Figure, Report};
 
 /// The allocator of the load program, which shares the machine with the grid that is measured.
 #[global_allocator]
@@ -33,6 +30,12 @@ struct Options {
     /// Draw the figures of `peers` into this SVG file
     #[arg(long, value_name = "FILE")]
     chart: Option<PathBuf>,
+    /// Compare with the programs in this directory, in turns
+    #[arg(long, value_name = "DIR")]
+    against: Option<PathBuf>,
+    /// The turns of each build in a comparison
+    #[arg(long, value_name = "N", default_value_t = 3)]
+    rounds: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -60,9 +63,14 @@ fn main() -> anyhow::Result<ExitCode> {
     let mut figures: Vec<Figure> = Vec::new();
     for measurement in measurements {
         if measurement.bars.iter().any(|bar| chosen(bar.name)) {
-            figures.extend(measure(measurement).into_iter().filter(|figure| chosen(figure.name)));
+            let measured = match &options.against {
+                Some(other) => comparison::compare(measurement, other, options.rounds),
+                None => measurement.run(),
+            };
+            figures.extend(measured.into_iter().filter(|figure| chosen(figure.name)));
         }
     }
+    ensure!(!figures.is_empty(), "none of these figures could be measured");
     let report = Report { figures };
     match options.output {
         Format::Table => print!("{}", report.table()),
@@ -73,26 +81,4 @@ fn main() -> anyhow::Result<ExitCode> {
             .with_context(|| format!("can't write {}", path.display()))?;
     }
     Ok(if report.figures.iter().all(|figure| figure.ok) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-/// Runs one measurement and returns all its figures. After a failure they have no value and the reason goes to stderr,
-/// so that the other measurements are still reported.
-fn measure(measurement: &figures::Measurement) -> Vec<Figure> {
-    let names: Vec<&str> = measurement.bars.iter().map(|bar| bar.name).collect();
-    eprintln!("measuring {}", names.join(", "));
-    let measured = match catch_unwind(AssertUnwindSafe(measurement.measure)) {
-        Ok(Ok(figures)) => figures,
-        Ok(Err(error)) => {
-            eprintln!("error: {error:#}: no value for {}", names.join(", "));
-            Vec::new()
-        }
-        // The panic has already printed its message.
-        Err(_) => {
-            eprintln!("error: no value for {}", names.join(", "));
-            Vec::new()
-        }
-    };
-    let found = |name: &str| measured.iter().find(|figure| figure.name == name).cloned();
-    let missed = |bar: &Bar| (!bar.is_optional).then(|| bar.measured(&[]));
-    measurement.bars.iter().filter_map(|bar| found(bar.name).or_else(|| missed(bar))).collect()
 }

@@ -39,7 +39,7 @@ pub use outage::{Outage, S3Relay};
 pub use output::{Finished, Running};
 pub use permission::skip;
 pub use processes::processes_of;
-pub use programs::{Environment, bare, bare_millgrid};
+pub use programs::{Environment, bare, bare_millgrid, use_programs};
 pub use transcript::{Block, blocks, matches};
 pub use uplink::Uplink;
 pub use wait::{eventually, until};

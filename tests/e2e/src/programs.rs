@@ -5,7 +5,11 @@ use std::{
     env,
     path::{Path, PathBuf},
     process::{Command, Stdio},
+    sync::Mutex,
 };
+
+/// The directory that [`use_programs`] has set.
+static OTHER_PROGRAMS: Mutex<Option<PathBuf>> = Mutex::new(None);
 
 /// The variables from `dev env`, by which a grid is reached.
 #[derive(Debug, Clone, Default)]
@@ -56,13 +60,18 @@ pub fn bare(name: &str) -> Command {
     command
 }
 
-/// The path of a built program, in the same target folder as this one.
+/// Makes this whole process start the programs in another directory, or its own again.
+pub fn use_programs(directory: Option<&Path>) {
+    *OTHER_PROGRAMS.lock().unwrap() = directory.map(Path::to_owned);
+}
+
+/// The path of a built program, by default in the same target folder as this one.
 fn program(name: &str) -> PathBuf {
     let own = env::current_exe().unwrap();
     // A test program is one folder deeper, in `deps`.
     let folder = own.parent().unwrap();
     let folder = if folder.ends_with("deps") { folder.parent().unwrap() } else { folder };
-    let program = folder.join(name);
+    let program = OTHER_PROGRAMS.lock().unwrap().as_deref().unwrap_or(folder).join(name);
     assert!(program.exists(), "{} is not built: cargo build --locked --bins", program.display());
     program
 }

@@ -12,7 +12,7 @@ use e2e::{CommandLine, Grid, Options};
 use crate::figure::{Bar, Figure, median};
 
 /// The figure's name and bounds.
-pub const RATIO: Bar = Bar::at_least("spawn_ratio", "tasks/s", 0.6, 0.85);
+pub const RATIO: Bar = Bar::at_least("spawn_ratio", "tasks/s", 0.8, 0.85);
 /// The same tasks under `dev --sandbox`, against those without. The measurement needs root.
 pub const SANDBOXED: Bar = Bar::at_least("spawn_ratio_sandboxed", "tasks/s", 0.8, 0.9);
 

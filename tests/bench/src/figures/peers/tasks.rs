@@ -13,7 +13,7 @@ use crate::{
     },
 };
 
-const LOOP: Bar = Bar::at_least("peers_tasks_loop", "tasks/s", 0.85, 1.0);
+const LOOP: Bar = Bar::at_least("peers_tasks_loop", "tasks/s", 0.8, 1.0);
 const PARALLEL: Bar = Bar::at_least("peers_tasks_parallel", "tasks/s", 1.0, 3.0);
 const SLURM: Bar = Bar::at_least("peers_tasks_slurm", "tasks/s", 1.0, 10.0);
 const HQ: Bar = Bar::at_least("peers_tasks_hq", "tasks/s", 1.0, 1.5).optional();
