@@ -67,6 +67,7 @@ pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> a
     workspace.build(BINARIES.into_iter().chain(["bench"]), interrupt)?;
     let mut bench = Command::new(workspace.program("bench"));
     if name.starts_with("python") {
+        tools::apt(&[("ip", "iproute2")], interrupt)?;
         bench = python()?.command([]);
         bench.arg(workspace.root.join("python/bench/figures.py"));
     } else if name.starts_with("peers") {
