@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     from .ending import shut_down
     from .runner import end
-    from .traces import Memory, Traces, read_file, write_file
+    from .traces import Memory, Traces, read_file, reseed, variables_now, write_file
 
 #: The most tasks of one process.
 MAX_TASKS = 1_000
@@ -92,7 +92,7 @@ class Tasks:
             self.say(word, error.errno or 0, 0)
             os._exit(1)
         # Most variables are already set as they should be, by the server or for the task before.
-        now = dict(os.environb)
+        now = variables_now()
         for entry in environment:
             variable, _, value = entry.partition(b"=")
             if now.pop(variable, None) != value:
@@ -151,6 +151,7 @@ class Tasks:
             os.dup2(self.nowhere, descriptor)
         os.chdir("/")
         self.forget()
+        reseed()
         return True
 
     def left_nothing(self, traces: Traces) -> int | None:
@@ -249,14 +250,12 @@ def give_back(system: Any) -> Memory:
 
 def read_strings(file: Any) -> list[bytes] | None:
     """Reads a count, and so many byte strings, each behind its length; none where the stream ends before."""
-
-    def number() -> int:
-        data = file.read(4)
-        if len(data) < 4:
-            raise EOFError
-        return int.from_bytes(data, "little")
-
-    try:
-        return [file.read(number()) for _ in range(number())]
-    except EOFError:
-        return None
+    read, number = file.read, int.from_bytes
+    count = read(4)
+    strings = []
+    for _ in range(number(count, "little")):
+        length = read(4)
+        if len(length) < 4:
+            return None
+        strings.append(read(number(length, "little")))
+    return strings if len(count) == 4 else None

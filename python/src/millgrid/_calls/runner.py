@@ -75,10 +75,9 @@ class Runner:
             raise Refused("mismatch", "the client's Python is %s, this worker's is %s (%s)" % (
                 head["python"], ours, sys.executable))
         for path in head["path"]:
-            if path not in sys.path and os.path.exists(path):
+            if path not in sys.path and os.access(path, os.F_OK):
                 sys.path.append(path)
-        here = " ".join((os.uname().sysname, os.uname().machine))
-        if head["compiled"] and here != head["platform"]:
+        if head["compiled"] and (here := " ".join((os.uname().sysname, os.uname().machine))) != head["platform"]:
             raise Refused("mismatch", "the shipped code is compiled for %s, this worker is %s" % (
                 head["platform"], here))
         for name in head["archives"]:
@@ -131,7 +130,7 @@ class Runner:
     def calls(self) -> Sequence[str | bytes]:
         """The pickled arguments of each call; of a single call that has large ones, the file that they are in."""
         large = os.path.join(self.folder, "call.arguments")
-        if os.path.exists(large):
+        if os.access(large, os.F_OK):
             return [large]
         # In a row with readable arguments, the pickle is the last member. Decoding skips the quotes and the brace.
         entry = os.environb[b"MILLGRID_ENTRY"].rpartition(b'"millgrid.call":')[2]
@@ -287,7 +286,7 @@ def main() -> None:
 
 def load_task(folder: str) -> Runner:
     """The task whose files are in this folder."""
-    with open(os.path.join(folder, "call.head"), "rb") as file:
+    with open(os.path.join(folder, "call.head"), "rb", buffering=0) as file:
         return Runner(folder, file.read(), 1)
 
 

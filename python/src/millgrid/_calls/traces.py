@@ -137,10 +137,6 @@ class Traces:
                 os.environb[variable] = value
         sys.path[:] = [*self.first, *path, *self.last]
         time.tzset()
-        for name in ("random", "numpy.random"):
-            # With the seed of the last call, the next one would be given the same numbers.
-            if find(name):
-                find(name).seed()
         if find("tempfile"):
             # The module has chosen a folder by the last task's variables.
             find("tempfile").tempdir = None
@@ -246,6 +242,13 @@ def look() -> tuple[dict[str, Any], Memory]:
         "numpy": numpy_settings(find("numpy")),
     }
     return seen, Memory(status)
+
+
+def reseed() -> None:
+    """Seeds the global random generators, so that the next task doesn't continue the last one's sequence."""
+    for name in ("random", "numpy.random"):
+        if module := sys.modules.get(name):
+            module.seed()
 
 
 def variables_now() -> dict[bytes, bytes]:
