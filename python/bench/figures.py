@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 import platform
 import signal
 import subprocess
@@ -24,6 +25,8 @@ HERE = Path(__file__).resolve().parent
 #: Of one program; a grid that hangs is no figure.
 LIMIT_SECONDS = 240.0
 MEMORY_MIB = 1024
+#: Runs a command in a network namespace with only loopback. Ray and Dask listen without authentication.
+ISOLATED = ("unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
 
 
 @dataclass(frozen=True)
@@ -96,7 +99,7 @@ def spread(samples: list[float]) -> Spread | None:
 def program(name: str, *words: str) -> dict[str, Any]:
     """What a program of this folder prints: a measurement, in a process of its own."""
     print(f"measuring {' '.join((name, *words))}", file=sys.stderr)
-    command = [sys.executable, str(HERE / name), *words]
+    command = [*ISOLATED, sys.executable, str(HERE / name), *words]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         try:
             printed, _ = process.communicate(timeout=LIMIT_SECONDS)
@@ -121,7 +124,7 @@ def against(peer: str) -> tuple[list[float], float | None]:
 
 
 def alone() -> tuple[list[float], float | None]:
-    return program("rates.py", "millgrid")["call_ms"], None
+    return program("rates.py", "millgrid")["call_ms"], median(program("rates.py", "ray")["call_ms"])
 
 
 def with_library(name: str) -> tuple[list[float], float | None]:
@@ -137,7 +140,7 @@ def memory() -> tuple[list[float], float | None]:
 BARS = (
     Bar("python_map_ratio_ray", "calls/s", "at_least", 3, 10, lambda: against("ray")),
     Bar("python_map_ratio_dask", "calls/s", "at_least", 3, 10, lambda: against("dask")),
-    Bar("python_call_ms", "ms", "at_most", 5, 2, alone),
+    Bar("python_call_ms", "ms", "at_most", 1, 1, alone),
     Bar("python_numpy_ms", "ms", "at_most", 2, 1, lambda: with_library("numpy")),
     Bar("python_pandas_ms", "ms", "at_most", 2, 1, lambda: with_library("pandas")),
     Bar("python_sklearn_ms", "ms", "at_most", 2, 1, lambda: with_library("scikit-learn")),
@@ -189,6 +192,8 @@ def main() -> int:
     parser.add_argument("name", nargs="?", default="python", choices=["python", *names], help="all if left out")
     parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
     options = parser.parse_args()
+    if os.geteuid():
+        parser.error("the measurements run in network namespaces; run this as root")
     figures = [bar.figure() for bar in BARS if options.name in ("python", bar.name)]
     systems = {name: program("rates.py", name) for name in measured_systems(figures)}
     if options.output == "json":
@@ -207,7 +212,8 @@ def measured_systems(figures: list[Figure]) -> list[str]:
     have = {one.name for one in figures if one.value is not None}
     libraries = {"python_numpy_ms", "python_pandas_ms", "python_sklearn_ms"} & have
     with_calls = {"python_map_ratio_ray", "python_map_ratio_dask", "python_call_ms"} & have | libraries
-    peers = [name for name in ("ray", "dask") if f"python_map_ratio_{name}" in have or (libraries and name == "dask")]
+    beside = {"ray": {"python_map_ratio_ray", "python_call_ms"}, "dask": {"python_map_ratio_dask", *libraries}}
+    peers = [name for name, names in beside.items() if names & have]
     return ["millgrid", *peers] if with_calls else []
 
 
