@@ -6,11 +6,12 @@ import dataclasses
 import hashlib
 import json
 import os
+import platform
 import sys
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from . import _archive
+from . import _archive, _platforms
 from ._grammar import refuse
 from ._installed import Installed, installed, normal
 
@@ -59,6 +60,7 @@ class Env:
         from . import _beside
 
         known = installed()
+        all_names = set(known)
         own = _beside.modules({_top_level(name) for one in known.values() for name in one.files})
         for name in exclude:
             if normal(name) in NEEDED:
@@ -68,6 +70,9 @@ class Env:
                 del own[file]
             if known.pop(normal(name), None) is None and not files:
                 raise refuse("exclude", f"there is no package `{name}` here")
+        if platform.system() != "Linux":
+            known = {name: one for name, one in known.items() if not _platforms.MACOS_ONLY.fullmatch(name)}
+            extra = [*_platforms.other_platforms_need(known, skipped=all_names), *extra]
         local = {one.name: one for one in known.values() if not one.requirement}
         return cls(
             pinned=tuple(one.requirement for one in known.values() if one.requirement),
