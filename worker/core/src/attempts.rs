@@ -172,9 +172,9 @@ impl Attempts {
         ahead.into_iter().chain(young).chain(bound).min()
     }
 
-    /// Whether there is more to start as soon as there is room.
-    pub(crate) fn some_wait(&self) -> bool {
-        !self.waiting.is_empty() || !self.ahead.is_empty()
+    /// The number of attempts that are queued to start as soon as there is room.
+    pub(crate) fn backlog(&self) -> usize {
+        self.waiting.len() + self.ahead.len()
     }
 
     /// Whether the attempt still waits for a slot.

@@ -70,7 +70,7 @@ impl Core {
     }
 
     pub(crate) fn disks_timer_ms(&self) -> Option<u64> {
-        (!self.disks.full.is_empty() && self.attempts.some_wait()).then_some(self.disks.return_ms)
+        (!self.disks.full.is_empty() && self.attempts.backlog() > 0).then_some(self.disks.return_ms)
     }
 }
 

@@ -186,7 +186,7 @@ impl Core {
     pub fn next_timer_ms(&self) -> Option<u64> {
         let link = self.keeper.here().then(|| self.link.timer_ms()).flatten();
         let session = self.session.as_ref().map(|session| session.timer_ms(self.link.open().is_some()));
-        let reports = self.link.open().and_then(|_| self.upstream.timer_ms());
+        let reports = self.link.open().and_then(|_| self.upstream.timer_ms(self.attempts.backlog()));
         let reclaim = self.reclaim.as_ref().and_then(Reclaim::timer_ms);
         let attempts = [self.attempts.timer_ms(), self.publications.timer_ms(), self.disks_timer_ms()];
         [link, session, reports, reclaim].into_iter().chain(attempts).flatten().min()
@@ -270,7 +270,7 @@ impl Core {
 
     fn send_reports(&mut self) {
         let Some(stream) = self.link.open() else { return };
-        while let Some(report) = self.upstream.next_report(self.now_ms, self.attempts.some_wait()) {
+        while let Some(report) = self.upstream.next_report(self.now_ms, self.attempts.backlog()) {
             self.send(stream, worker_message::Message::Report(report));
         }
     }

@@ -13,8 +13,12 @@ pub const STARTED_AFTER_MS: u64 = 500;
 pub const RESEND_AFTER_MS: u64 = 2_000;
 /// Items are batched while this many reports are unacknowledged, or while attempts wait for a slot.
 pub const REPORTS_IN_FLIGHT: usize = 2;
-/// The longest batching delay: well below the 100 ms of work that are granted ahead, so that more comes in time.
+/// The batching delay: well below the 100 ms of work that are granted ahead, so that more comes in time.
 pub const REPORT_DELAY_MS: u64 = 40;
+/// The batching delay for successes of tiny tasks, whose log entry costs more CPU time than several of the tasks.
+pub const TINY_REPORT_DELAY_MS: u64 = 100;
+/// The fewest waiting attempts with which [`TINY_REPORT_DELAY_MS`] applies.
+pub const TINY_BACKLOG: usize = 16;
 /// Most items of one report.
 pub const REPORT_ITEMS: usize = 1_000;
 /// Most bytes of one report, roughly: it becomes a part of a log entry of at most 1 MiB.

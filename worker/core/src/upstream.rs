@@ -2,9 +2,12 @@
 
 use std::collections::VecDeque;
 
-use proto::v1::{Report, ReportItem};
+use proto::v1::{Cause, Report, ReportItem, report_item::Item};
 
-use crate::timing::{REPORT_BYTES, REPORT_DELAY_MS, REPORT_ITEMS, REPORTS_IN_FLIGHT, RESEND_AFTER_MS};
+use crate::timing::{
+    REPORT_BYTES, REPORT_DELAY_MS, REPORT_ITEMS, REPORTS_IN_FLIGHT, RESEND_AFTER_MS, TINY_BACKLOG, TINY_MS,
+    TINY_REPORT_DELAY_MS,
+};
 
 /// Items get their numbers from their position behind what was acknowledged, so that a restarted agent can collect
 /// items before it learns where the session's numbers stand.
@@ -18,6 +21,8 @@ pub(crate) struct Upstream {
     in_flight: VecDeque<u64>,
     /// The time when the oldest unsent item was added.
     waiting_since_ms: u64,
+    /// Whether all unsent items are successes of tiny tasks.
+    only_tiny: bool,
     /// The time when a report was last sent or acknowledged.
     progress_ms: u64,
 }
@@ -26,7 +31,9 @@ impl Upstream {
     pub(crate) fn push(&mut self, item: ReportItem, now_ms: u64) {
         if self.sent == self.items.len() {
             self.waiting_since_ms = now_ms;
+            self.only_tiny = true;
         }
+        self.only_tiny &= is_tiny_success(&item);
         self.items.push_back(item);
     }
 
@@ -56,6 +63,7 @@ impl Upstream {
     pub(crate) fn send_again(&mut self, now_ms: u64) {
         self.sent = 0;
         self.in_flight.clear();
+        self.only_tiny = false;
         self.waiting_since_ms = now_ms.saturating_sub(REPORT_DELAY_MS);
         self.progress_ms = now_ms;
     }
@@ -71,16 +79,16 @@ impl Upstream {
         *self = Self::default();
     }
 
-    /// The next report that is due, including items whose acknowledgement is overdue. `patient` means that the worker
-    /// has more to start, so items are held back briefly to share one report and one log entry.
-    pub(crate) fn next_report(&mut self, now_ms: u64, patient: bool) -> Option<Report> {
+    /// The next report that is due, including items whose acknowledgement is overdue. `backlog` counts the attempts
+    /// that wait to start. While there are any, items are held back briefly to share one report and one log entry.
+    pub(crate) fn next_report(&mut self, now_ms: u64, backlog: usize) -> Option<Report> {
         if self.sent > 0 && self.progress_ms + RESEND_AFTER_MS <= now_ms {
             self.send_again(now_ms);
         }
         let unsent = self.items.len() - self.sent;
-        let ready = (!patient && self.in_flight.len() < REPORTS_IN_FLIGHT)
+        let ready = (backlog == 0 && self.in_flight.len() < REPORTS_IN_FLIGHT)
             || unsent >= REPORT_ITEMS
-            || self.waiting_since_ms + REPORT_DELAY_MS <= now_ms;
+            || self.due_ms(backlog) <= now_ms;
         if unsent == 0 || !ready {
             return None;
         }
@@ -105,22 +113,36 @@ impl Upstream {
         Some(Report { first_sequence, items })
     }
 
-    pub(crate) fn timer_ms(&self) -> Option<u64> {
-        let unsent = (self.sent < self.items.len()).then_some(self.waiting_since_ms + REPORT_DELAY_MS);
+    pub(crate) fn timer_ms(&self, backlog: usize) -> Option<u64> {
+        let unsent = (self.sent < self.items.len()).then_some(self.due_ms(backlog));
         let again = (self.sent > 0).then_some(self.progress_ms + RESEND_AFTER_MS);
         unsent.into_iter().chain(again).min()
     }
+
+    /// The time at which the unsent items are reported at the latest. The grid grants more only after a report, so tiny
+    /// tasks wait longer only until two thirds of the worker's attempts have ended.
+    fn due_ms(&self, backlog: usize) -> u64 {
+        let unsent = self.items.len() - self.sent;
+        let can_wait = self.only_tiny && backlog >= TINY_BACKLOG && 2 * backlog > unsent;
+        self.waiting_since_ms + if can_wait { TINY_REPORT_DELAY_MS } else { REPORT_DELAY_MS }
+    }
+}
+
+/// Whether an item is the success of a tiny task that has no outputs to publish.
+fn is_tiny_success(item: &ReportItem) -> bool {
+    let Some(Item::Ended(end)) = &item.item else { return false };
+    end.cause() == Cause::ExitCode && end.exit_code == 0 && end.run_ms <= TINY_MS && end.manifest.is_none()
 }
 
 #[cfg(test)]
 mod tests {
-    use proto::v1::{AttemptKey, Returned, report_item};
+    use proto::v1::{AttemptKey, Ended, Manifest, Returned};
 
     use super::*;
 
     fn item(ordinal: u32) -> ReportItem {
         let attempt = Some(AttemptKey { job_id: 1, ordinal, attempt: 1 });
-        ReportItem { attempt, item: Some(report_item::Item::Returned(Returned {})) }
+        ReportItem { attempt, item: Some(Item::Returned(Returned {})) }
     }
 
     fn span(report: Option<Report>) -> Option<(u64, usize)> {
@@ -132,18 +154,18 @@ mod tests {
         let mut upstream = Upstream::default();
         for ordinal in 0..2 {
             upstream.push(item(ordinal), 0);
-            assert_eq!(span(upstream.next_report(0, false)), Some((u64::from(ordinal) + 1, 1)));
+            assert_eq!(span(upstream.next_report(0, 0)), Some((u64::from(ordinal) + 1, 1)));
         }
         upstream.push(item(2), 1);
         upstream.push(item(3), 5);
-        assert_eq!(span(upstream.next_report(5, false)), None, "two are on their way");
-        assert_eq!(upstream.timer_ms(), Some(1 + REPORT_DELAY_MS));
+        assert_eq!(span(upstream.next_report(5, 0)), None, "two are on their way");
+        assert_eq!(upstream.timer_ms(0), Some(1 + REPORT_DELAY_MS));
         assert_eq!(upstream.acknowledge(1, 6).len(), 1);
-        assert_eq!(span(upstream.next_report(6, false)), Some((3, 2)));
+        assert_eq!(span(upstream.next_report(6, 0)), Some((3, 2)));
         upstream.push(item(4), 7);
-        assert_eq!(span(upstream.next_report(6 + REPORT_DELAY_MS, false)), None);
+        assert_eq!(span(upstream.next_report(6 + REPORT_DELAY_MS, 0)), None);
         assert_eq!(
-            span(upstream.next_report(7 + REPORT_DELAY_MS, false)),
+            span(upstream.next_report(7 + REPORT_DELAY_MS, 0)),
             Some((5, 1)),
             "none waits longer than the delay"
         );
@@ -153,25 +175,62 @@ mod tests {
     fn nobody_waits_for_the_report_of_a_worker_that_has_more_to_start() {
         let mut upstream = Upstream::default();
         upstream.push(item(0), 100);
-        assert_eq!(span(upstream.next_report(100, true)), None);
+        assert_eq!(span(upstream.next_report(100, 1)), None);
         upstream.push(item(1), 110);
-        assert_eq!(span(upstream.next_report(99 + REPORT_DELAY_MS, true)), None);
-        assert_eq!(span(upstream.next_report(100 + REPORT_DELAY_MS, true)), Some((1, 2)), "but not for ever");
+        assert_eq!(span(upstream.next_report(99 + REPORT_DELAY_MS, 1)), None);
+        assert_eq!(span(upstream.next_report(100 + REPORT_DELAY_MS, 1)), Some((1, 2)), "but not for ever");
         upstream.push(item(2), 200);
-        assert_eq!(span(upstream.next_report(200, false)), Some((3, 1)), "nor when it has run dry");
+        assert_eq!(span(upstream.next_report(200, 0)), Some((3, 1)), "nor when it has run dry");
+    }
+
+    fn tiny() -> Ended {
+        Ended { cause: Cause::ExitCode.into(), run_ms: TINY_MS, ..Ended::default() }
+    }
+
+    fn ended(end: Ended) -> ReportItem {
+        ReportItem { item: Some(Item::Ended(end)), ..item(0) }
+    }
+
+    #[test]
+    fn only_tiny_successes_wait_longer_and_only_while_the_backlog_lasts() {
+        for (first, count, backlog, due_ms) in [
+            (ended(tiny()), 60, 31, TINY_REPORT_DELAY_MS),
+            (ended(tiny()), 60, 30, REPORT_DELAY_MS),
+            (ended(tiny()), 2, TINY_BACKLOG - 1, REPORT_DELAY_MS),
+            (ended(Ended { exit_code: 1, ..tiny() }), 2, 100, REPORT_DELAY_MS),
+            (ended(Ended { cause: Cause::Signal.into(), ..tiny() }), 2, 100, REPORT_DELAY_MS),
+            (ended(Ended { run_ms: TINY_MS + 1, ..tiny() }), 2, 100, REPORT_DELAY_MS),
+            (ended(Ended { manifest: Some(Manifest::default()), ..tiny() }), 2, 100, REPORT_DELAY_MS),
+            (item(0), 2, 100, REPORT_DELAY_MS),
+        ] {
+            let mut upstream = Upstream::default();
+            upstream.push(first.clone(), 0);
+            (1..count).for_each(|_| upstream.push(ended(tiny()), 1));
+            assert_eq!(upstream.timer_ms(backlog), Some(due_ms), "{first:?} of {count}, backlog {backlog}");
+            assert_eq!(span(upstream.next_report(due_ms - 1, backlog)), None);
+            assert_eq!(span(upstream.next_report(due_ms, backlog)), Some((1, count)));
+        }
+    }
+
+    #[test]
+    fn a_new_stream_gets_tiny_successes_at_once() {
+        let mut upstream = Upstream::default();
+        upstream.push(ended(tiny()), 1000);
+        upstream.restart(0, 1001);
+        assert_eq!(span(upstream.next_report(1001, 100)), Some((1, 1)));
     }
 
     #[test]
     fn what_was_not_acknowledged_is_sent_again_with_its_numbers() {
         let mut upstream = Upstream::default();
         (0..3).for_each(|ordinal| upstream.push(item(ordinal), 0));
-        assert_eq!(span(upstream.next_report(0, false)), Some((1, 3)));
+        assert_eq!(span(upstream.next_report(0, 0)), Some((1, 3)));
         assert_eq!(upstream.acknowledge(1, 10).iter().map(|(number, _)| *number).collect::<Vec<_>>(), [1]);
-        assert_eq!(upstream.timer_ms(), Some(10 + RESEND_AFTER_MS));
-        assert_eq!(span(upstream.next_report(10 + RESEND_AFTER_MS, true)), Some((2, 2)));
+        assert_eq!(upstream.timer_ms(0), Some(10 + RESEND_AFTER_MS));
+        assert_eq!(span(upstream.next_report(10 + RESEND_AFTER_MS, 1)), Some((2, 2)));
         upstream.acknowledge(2, 3000);
         upstream.restart(2, 3000);
-        assert_eq!(span(upstream.next_report(3000, false)), Some((3, 1)));
+        assert_eq!(span(upstream.next_report(3000, 0)), Some((3, 1)));
         assert!(upstream.acknowledge(1, 3001).is_empty(), "an old acknowledgement changes nothing");
     }
 
@@ -182,16 +241,15 @@ mod tests {
         upstream.push(item(9), 0);
         upstream.restart(41, 0);
         upstream.retain(|item| item.attempt.is_some_and(|key| key.ordinal == 9));
-        assert_eq!(span(upstream.next_report(0, false)), Some((42, 1)));
+        assert_eq!(span(upstream.next_report(0, 0)), Some((42, 1)));
     }
 
     #[test]
     fn reports_are_bounded() {
         let mut upstream = Upstream::default();
         (0..2500).for_each(|ordinal| upstream.push(item(ordinal), 0));
-        let sizes: Vec<usize> =
-            std::iter::from_fn(|| span(upstream.next_report(0, false))).map(|(_, size)| size).collect();
+        let sizes: Vec<usize> = std::iter::from_fn(|| span(upstream.next_report(0, 0))).map(|(_, size)| size).collect();
         assert_eq!(sizes, [1000, 1000]);
-        assert_eq!(span(upstream.next_report(REPORT_DELAY_MS, false)), Some((2001, 500)));
+        assert_eq!(span(upstream.next_report(REPORT_DELAY_MS, 0)), Some((2001, 500)));
     }
 }

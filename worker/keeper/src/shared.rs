@@ -61,7 +61,7 @@ pub(crate) struct Shared {
 
 /// The longest delay of messages that are not urgent. A short process's start is thus sent with its end, which wakes
 /// the main thread and the agent once instead of twice.
-const MAX_SEND_DELAY: Timespec = Timespec { tv_sec: 0, tv_nsec: 10_000_000 };
+const MAX_SEND_DELAY: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
 /// An end is told at once if fewer processes than this wait behind it, so that the agent orders more in time.
 const SHORT_CHAIN: usize = 4;
 
