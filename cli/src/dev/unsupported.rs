@@ -15,8 +15,9 @@ pub const DEFAULT_GRID: DevGrid = DevGrid { is_stopped: || false, s3_access: || 
 
 /// Says why it doesn't work here; the result is the exit code.
 pub async fn run(_args: Args, json: bool) -> u8 {
-    let failure = crate::failure::Failure::local("`millgrid dev` needs Linux")
-        .hint("run it in a virtual machine, or use another grid with `millgrid login`");
+    let failure = crate::failure::Failure::local("`millgrid dev` needs Linux").hint(
+        "run it in a Linux virtual machine, create a grid with `millgrid aws up`, or join one with `millgrid login`",
+    );
     failure.report(json, "millgrid dev");
     failure.exit_code()
 }

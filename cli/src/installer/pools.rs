@@ -60,6 +60,9 @@ pub struct Pool {
     /// Whether the plan leaves the pool out, instead of failing, if the region offers none of its types.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub if_offered: bool,
+    /// The path of the pool's own release archive, if its architecture isn't the grid's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<String>,
 }
 
 /// A value of `--pool`.
@@ -85,6 +88,12 @@ impl Pool {
     /// The options of the default pools, unless the user changes them.
     pub fn default_options() -> Self {
         Self { spot: true, shared_limit: Some(DEFAULT_LIMIT.to_owned()), if_offered: true, ..Self::default() }
+    }
+
+    /// The architecture of its instances; `None` on Fargate, whose containers have the grid's.
+    pub fn architecture(&self) -> Option<Architecture> {
+        let first = self.instance_types.first()?;
+        (!first.starts_with(fargate::PREFIX)).then(|| Architecture::of_type(first))
     }
 
     /// A default pool with these options. [`limit_defaults`] sets its maximum.
@@ -194,6 +203,9 @@ fn instance_types(types: &str) -> Result<Vec<String>, Malformed> {
     }
     if instance_types.len() > MAX_INSTANCE_TYPES {
         return Err(Malformed::new(format!("a pool can have at most {MAX_INSTANCE_TYPES} instance types")));
+    }
+    if instance_types.iter().any(|name| Architecture::of_type(name) != Architecture::of_type(&instance_types[0])) {
+        return Err(Malformed::new("a pool can't mix x86-64 and arm64 instance types; add a pool for each"));
     }
     Ok(instance_types)
 }

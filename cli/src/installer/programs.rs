@@ -1,14 +1,18 @@
 //! The programs that go onto the machines, and whether Amazon Linux 2023 can run them.
 
-use std::{
-    env, fs,
-    path::{Path, PathBuf},
-};
+mod location;
+mod package;
+mod search;
+
+use std::collections::BTreeMap;
 
 use elf::{ElfBytes, ParseError, abi, endian::AnyEndian};
+use regex_automata::meta::Regex;
 
+use self::location::Location;
+pub use self::search::find;
 use super::settings::Architecture;
-use crate::{failure::Failure, local::files};
+use crate::failure::Failure;
 
 /// The programs of a release.
 pub const NAMES: [&str; 4] = ["millgrid", "millgrid-coordinator", "millgrid-machine", "millgrid-worker"];
@@ -17,58 +21,57 @@ const GLIBC_MINOR: u32 = 34;
 /// The largest program that is read.
 const MAX_PROGRAM_BYTES: usize = 2 << 30;
 
-const RELEASE_HINT: &str = "unpack a Linux release of Millgrid, and pass its `bin` directory as `--programs`";
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+const HINT: &str = "pass a Linux release of Millgrid (its tarball, wheel, directory or URL) as `--programs`";
 
-/// A directory with all programs, which Amazon Linux can run.
-#[derive(Debug)]
+/// The bytes of programs, by name.
+type Contents = BTreeMap<&'static str, Vec<u8>>;
+
+/// All programs of a release, which Amazon Linux can run. They are never run on this machine.
 pub struct Programs {
-    /// The directory.
-    pub directory: PathBuf,
+    /// The path or URL that they were read from.
+    pub origin: String,
     /// The architecture of all of them.
     pub architecture: Architecture,
+    /// The programs themselves.
+    pub contents: Contents,
 }
 
 impl Programs {
-    /// Checks the programs in the given directory or its `bin`, or else those beside this program.
-    pub fn find(given: Option<&Path>) -> Result<Self, Failure> {
-        let directory = match given {
-            Some(prefix) if prefix.join("bin").join(NAMES[0]).exists() => prefix.join("bin"),
-            Some(directory) => directory.to_owned(),
-            None => {
-                let this = env::current_exe().and_then(fs::canonicalize);
-                let this = this.map_err(|error| Failure::local(format!("can't locate `millgrid`: {error}")))?;
-                this.with_file_name("")
-            }
-        };
-        let architectures: Vec<_> = NAMES.iter().map(|name| check(&directory.join(name))).collect::<Result<_, _>>()?;
-        if architectures.iter().any(|other| *other != architectures[0]) {
-            let message = format!("the programs in `{}` are for different architectures", directory.display());
-            return Err(Failure::usage("", message).hint(RELEASE_HINT));
+    fn check(origin: &Location, contents: Contents) -> Result<Self, Failure> {
+        let mut architectures = Vec::new();
+        for name in NAMES {
+            let content = contents.get(name).ok_or_else(|| unusable(&origin.join(name), "is missing"))?;
+            architectures.push(check(&origin.join(name), content)?);
         }
-        Ok(Self { directory, architecture: architectures[0] })
+        if architectures.iter().any(|other| *other != architectures[0]) {
+            return Err(unusable(origin, "has programs for different architectures"));
+        }
+        Ok(Self { origin: origin.to_string(), architecture: architectures[0], contents })
+    }
+
+    /// The first program that doesn't contain this text. Each contains what its `--version` prints after its name.
+    fn first_without(&self, text: &str) -> Option<&'static str> {
+        let literal = Regex::new(&text.escape_unicode().to_string()).expect("every character is escaped");
+        self.contents.iter().find(|(_, content)| !literal.is_match(content.as_slice())).map(|(name, _)| *name)
     }
 }
 
-fn check(path: &Path) -> Result<Architecture, Failure> {
-    let unusable = |problem: &str| Failure::usage("", format!("`{}` {problem}", path.display())).hint(RELEASE_HINT);
-    if !path.is_file() {
-        return Err(unusable("is missing"));
-    }
-    let content =
-        files::read_bounded(Some(path), MAX_PROGRAM_BYTES).map_err(|error| Failure::file("read", path, &error))?;
-    if content.len() > MAX_PROGRAM_BYTES {
-        return Err(unusable(&format!("is larger than {} GiB", MAX_PROGRAM_BYTES >> 30)));
-    }
-    let (machine, glibc_minor) = inspect(&content).map_err(|_| unusable("is not a Linux program"))?;
+fn check(file: &Location, content: &[u8]) -> Result<Architecture, Failure> {
+    let (machine, glibc_minor) = inspect(content).map_err(|_| unusable(file, "is not a Linux program"))?;
     if glibc_minor > GLIBC_MINOR {
         let problem = format!("needs glibc 2.{glibc_minor}, but Amazon Linux 2023 has 2.{GLIBC_MINOR}");
-        return Err(unusable(&problem).hint(format!("build on Debian 12 or Ubuntu 22.04, or {RELEASE_HINT}")));
+        return Err(unusable(file, &problem).hint("build a portable release with `cargo xtask package --target`"));
     }
     match machine {
         abi::EM_X86_64 => Ok(Architecture::Amd64),
         abi::EM_AARCH64 => Ok(Architecture::Arm64),
-        _ => Err(unusable("is neither for x86-64 nor for arm64")),
+        _ => Err(unusable(file, "is neither for x86-64 nor for arm64")),
     }
+}
+
+fn unusable(location: &Location, problem: &str) -> Failure {
+    Failure::usage("", format!("`{location}` {problem}")).hint(HINT)
 }
 
 /// The ELF machine, and the highest N of the symbol versions `GLIBC_2.N` without which the program doesn't start. That

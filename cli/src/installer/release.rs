@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File},
-    io::{self, BufWriter, Read, Write},
+    io::{self, BufWriter, Write},
     path::Path,
 };
 
@@ -11,8 +11,8 @@ use sha2::{Digest, Sha256};
 
 use super::{
     embedded,
-    programs::{NAMES, Programs},
-    settings::{Software, release_file},
+    programs::Programs,
+    settings::{Settings, release_file},
 };
 use crate::{failure::Failure, local::files};
 
@@ -27,12 +27,11 @@ pub fn pack(programs: &Programs, root: &Path) -> Result<String, Failure> {
         files::create_private_directory(unfinished.parent().unwrap_or(root))?;
         let file = HashingWriter { file: File::create(&unfinished)?, hash: Sha256::new() };
         let mut archive = tar::Builder::new(BufWriter::new(GzEncoder::new(file, Compression::fast())));
-        for name in NAMES {
-            let program = File::open(programs.directory.join(name))?;
-            append(&mut archive, &Path::new("bin").join(name), true, program.metadata()?.len(), program)?;
+        for (name, content) in &programs.contents {
+            append(&mut archive, &Path::new("bin").join(name), true, content)?;
         }
         for file in embedded::below("packer") {
-            append(&mut archive, file.path, file.is_script(), file.content.len() as u64, file.content)?;
+            append(&mut archive, file.path, file.is_script(), file.content)?;
         }
         let HashingWriter { file, hash } =
             archive.into_inner()?.into_inner().map_err(|error| error.into_error())?.finish()?;
@@ -43,26 +42,17 @@ pub fn pack(programs: &Programs, root: &Path) -> Result<String, Failure> {
     pack().map_err(|error| Failure::file("write", &unfinished, &error))
 }
 
-/// Removes all archives but the one in use.
-pub fn prune(software: &Software, root: &Path) {
-    let used = match software {
-        Software::Release(sha256) => Some(root.join(release_file(sha256))),
-        Software::Image(_) => None,
-    };
+/// Removes all archives but those in use.
+pub fn prune(settings: &Settings, root: &Path) {
+    let used: Vec<_> = settings.release_files().iter().map(|file| root.join(file)).collect();
     let archives = fs::read_dir(root.join("releases")).into_iter().flatten().flatten().map(|entry| entry.path());
     // An archive that stays only takes space.
-    archives.filter(|path| Some(path) != used.as_ref()).for_each(|path| drop(fs::remove_file(path)));
+    archives.filter(|path| !used.contains(path)).for_each(|path| drop(fs::remove_file(path)));
 }
 
-fn append(
-    archive: &mut tar::Builder<impl Write>,
-    path: &Path,
-    is_executable: bool,
-    size: u64,
-    content: impl Read,
-) -> io::Result<()> {
+fn append(archive: &mut tar::Builder<impl Write>, path: &Path, is_executable: bool, content: &[u8]) -> io::Result<()> {
     let mut header = tar::Header::new_gnu();
-    header.set_size(size);
+    header.set_size(content.len() as u64);
     header.set_mode(if is_executable { 0o755 } else { 0o644 });
     header.set_mtime(FIXED_MTIME);
     header.set_uid(0);
@@ -91,21 +81,23 @@ impl Write for HashingWriter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::installer::settings::Architecture;
+    use crate::installer::{
+        programs::NAMES,
+        settings::{Architecture, Software},
+    };
 
     #[test]
     fn the_same_programs_give_the_same_archive_which_is_named_by_its_hash() {
         let root = tempfile::tempdir().unwrap();
-        let packed = |directory: &str, content: &str| {
-            let directory = root.path().join(directory);
-            NAMES.iter().for_each(|name| files::replace(&directory.join(name), content.as_bytes(), 0o700).unwrap());
-            pack(&Programs { directory, architecture: Architecture::Amd64 }, root.path()).unwrap()
+        let packed = |origin: &str, content: &str| {
+            let (origin, contents) = (origin.to_owned(), NAMES.map(|name| (name, content.as_bytes().to_vec())).into());
+            pack(&Programs { origin, architecture: Architecture::Amd64, contents }, root.path()).unwrap()
         };
         let sha256 = packed("a", "one");
         assert_eq!(packed("b", "one"), sha256);
         assert_ne!(packed("c", "two"), sha256);
 
-        prune(&Software::Release(sha256.clone()), root.path());
+        prune(&Settings::new(String::new(), Architecture::Amd64, Software::Release(sha256.clone())), root.path());
         assert_eq!(fs::read_dir(root.path().join("releases")).unwrap().count(), 1);
         let archive = fs::read(root.path().join(release_file(&sha256))).unwrap();
         assert_eq!(hex::encode(Sha256::digest(&archive)), sha256);

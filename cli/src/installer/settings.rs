@@ -35,7 +35,7 @@ pub struct Settings {
     pub allow: Vec<String>,
     /// The pools by name.
     pub pools: BTreeMap<String, Pool>,
-    /// The architecture of all machines.
+    /// The architecture of all machines but those of pools that have their own release.
     pub architecture: Architecture,
     /// What the machines run.
     pub software: Software,
@@ -76,13 +76,33 @@ pub enum Software {
 }
 
 /// A processor architecture, named as in Terraform.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Architecture {
-    /// x86-64.
+    /// Intel and AMD (x86-64)
+    #[value(aliases = ["x86_64", "x86-64"])]
     Amd64,
-    /// Graviton.
+    /// Graviton
+    #[value(alias = "aarch64")]
     Arm64,
+}
+
+impl Architecture {
+    /// The architecture of an EC2 instance type. Graviton has a `g` after the generation, as in `m7g` and `c6gn`.
+    pub fn of_type(instance_type: &str) -> Self {
+        let family = instance_type.split('.').next().unwrap_or_default();
+        let options = family.trim_start_matches(char::is_alphabetic).trim_start_matches(char::is_numeric);
+        // `a1` is the first Graviton, and `-gb200` is NVIDIA's Grace.
+        if options.starts_with('g') || family == "a1" || family.contains("-gb") { Self::Arm64 } else { Self::Amd64 }
+    }
+
+    /// The other of the two.
+    pub fn other(self) -> Self {
+        match self {
+            Self::Amd64 => Self::Arm64,
+            Self::Arm64 => Self::Amd64,
+        }
+    }
 }
 
 /// The size of a grid, named as in Terraform.
@@ -124,6 +144,19 @@ impl Settings {
             emails: Vec::new(),
             with: BTreeSet::new(),
             had_accelerator: false,
+        }
+    }
+
+    /// The release archive of the pools whose architecture isn't the grid's, if there are any.
+    pub fn pool_release(&self) -> Option<String> {
+        self.pools.values().find_map(|pool| pool.release.clone())
+    }
+
+    /// The paths of the release archives in use, relative to the root module's directory.
+    pub fn release_files(&self) -> Vec<String> {
+        match &self.software {
+            Software::Release(sha256) => [release_file(sha256)].into_iter().chain(self.pool_release()).collect(),
+            Software::Image(_) => Vec::new(),
         }
     }
 
@@ -283,6 +316,16 @@ mod tests {
         let variables = Settings::deserialize(stored).unwrap().variables("lab");
         let kept = ["size", "pools", "auto_prices", "owner_folders", "coordinator_type"].map(|name| &variables[name]);
         assert_eq!(json!(kept), json!(["standard", pools, false, null, null]));
+    }
+
+    #[test]
+    fn the_name_of_an_instance_type_tells_its_architecture() {
+        for name in ["m7g.large", "c6gn.metal", "g5g.xlarge", "is4gen.large", "a1.large", "p6e-gb200.36xlarge"] {
+            assert_eq!(Architecture::of_type(name), Architecture::Arm64, "{name}");
+        }
+        for name in ["m7i-flex.large", "g5.xlarge", "g4dn.xlarge", "gr6.4xlarge", "p6-b200.48xlarge", "u-6tb1.metal"] {
+            assert_eq!(Architecture::of_type(name), Architecture::Amd64, "{name}");
+        }
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The steps that `up` and `upgrade` share: packing a release, planning and applying.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
@@ -15,9 +15,9 @@ use crate::{
         console::Console,
         ecs, embedded,
         parameters::Parameters,
-        programs::Programs,
+        programs::{self, Programs},
         release,
-        settings::{Settings, Software},
+        settings::{Settings, Software, release_file},
         state::{self, GridRecord, Phase, StateDirectory},
         state_copy,
         terraform::{Facts, Plan, PoolFacts, Terraform},
@@ -38,13 +38,37 @@ pub fn refuse_older_program(record: &GridRecord) -> Result<(), Failure> {
         .hint("install that version or a newer one"))
 }
 
-/// Packs the programs into a release archive.
-pub async fn pack(programs: Programs, invocation: &Invocation) -> Result<Software, Failure> {
-    let Programs { directory, architecture } = &programs;
-    let _step = invocation.console.step(&format!("Packing the {architecture} programs in {}", directory.display()));
+/// Packs the programs into a release archive, and returns its SHA-256.
+pub async fn pack(programs: Programs, invocation: &Invocation) -> Result<String, Failure> {
+    let Programs { origin, architecture, .. } = &programs;
+    let _step = invocation.console.step(&format!("Packing the {architecture} programs in {origin}"));
     let root = invocation.state.terraform();
-    let packed = tokio::task::spawn_blocking(move || release::pack(&programs, &root));
-    packed.await.expect("packing doesn't panic").map(Software::Release)
+    tokio::task::spawn_blocking(move || release::pack(&programs, &root)).await.expect("packing doesn't panic")
+}
+
+/// Gives the pools of the other architecture their release archive: the one to keep, or else a new one.
+pub async fn set_pool_release(
+    settings: &mut Settings,
+    kept: Option<String>,
+    given: &[PathBuf],
+    invocation: &Invocation,
+) -> Result<(), Failure> {
+    let other = settings.architecture.other();
+    let pools: Vec<_> = settings.pools.iter_mut().filter(|(_, pool)| pool.architecture() == Some(other)).collect();
+    let Some((name, _)) = pools.first() else { return Ok(()) };
+    if matches!(settings.software, Software::Image(_)) {
+        return Err(Failure::usage("", format!("the pool `{name}` is {other}, and can't boot from the grid's image"))
+            .hint("list the pools without it in `millgrid aws up`, or use `--programs` instead of `--image`"));
+    }
+    let file = match kept {
+        Some(file) => file,
+        None => {
+            let programs = Box::pin(programs::find(given, &[other], invocation.console)).await?;
+            release_file(&pack(programs, invocation).await?)
+        }
+    };
+    pools.into_iter().for_each(|(_, pool)| pool.release = Some(file.clone()));
+    Ok(())
 }
 
 /// Plans the grid, and adds the plan's choices to its settings. Fails if the plan would lose data, or if Terraform is in
@@ -108,7 +132,7 @@ pub async fn apply(
     (record.version, record.modules) = (VERSION.to_owned(), embedded::digest());
     record.facts = Some(plan.facts()?.clone());
     state.enter(record, phase)?;
-    release::prune(&record.settings.software, &state.terraform());
+    release::prune(&record.settings, &state.terraform());
     Parameters::new(account, state).ensure(record.settings.size.coordinators()).await?;
     ensure_service_roles(account, plan.facts()?, *console).await;
     let step = console.step(&format!("Applying {}", counted(plan.steps() as u64, "change")));

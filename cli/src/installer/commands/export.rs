@@ -9,8 +9,7 @@ use crate::{
     failure::Failure,
     installer::{
         addons::{Addon, rds_ca},
-        certificates, embedded,
-        settings::{self, Software},
+        certificates, embedded, settings,
         state::{self, Phase},
         terraform::{PROVIDER_LOCK, StateFile, VARIABLES_FILE},
     },
@@ -66,9 +65,7 @@ pub fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
     names.extend(from.join(PROVIDER_LOCK).exists().then(|| PROVIDER_LOCK.to_owned()));
     let has_accounting = record.settings.with.contains(&Addon::Accounting);
     names.extend(has_accounting.then(|| rds_ca::file_name(&record.settings.region)));
-    if let Software::Release(sha256) = &record.settings.software {
-        names.push(settings::release_file(sha256));
-    }
+    names.extend(record.settings.release_files());
     copies.extend(names.iter().map(|name| (from.join(name), to.join(name))));
     copies.iter().try_for_each(|(from, to)| state::write(to, &state::read(from)?))?;
 

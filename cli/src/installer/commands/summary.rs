@@ -111,6 +111,13 @@ fn details(settings: &Settings, facts: &Facts) -> Vec<String> {
         Size::Standard => (format!("three coordinators in {}", facts.zones.join(", ")), "no public address"),
     };
     let mut details = vec![format!("Size: {}, with {size}", facts.size()), format!("Machines: {}", settings.software)];
+    let (own, other) = (settings.architecture, settings.architecture.other());
+    details.push(match settings.pool_release() {
+        Some(_) => {
+            format!("Architecture: {own}, with {other} pools; a job runs on any pool unless it has a constraint")
+        }
+        None => format!("Architecture: {own}"),
+    });
     details.push(match &settings.allow[..] {
         [] => format!("Access: through a Session Manager tunnel; {addresses}"),
         networks => format!("Access: a public load balancer for {}, with mTLS", networks.join(", ")),

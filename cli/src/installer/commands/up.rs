@@ -90,7 +90,7 @@ async fn prepare(
     };
     let terraform = Terraform::find(state.terraform(), *console).await?;
     checks::access(args.size.or(old.map(|old| old.settings.size)).unwrap_or_default(), &allow).await?;
-    let programs = args.programs(old)?;
+    let programs = args.programs(old, *console).await?;
 
     let account = match old {
         Some(old) => Account::of(old).await?,
@@ -113,6 +113,10 @@ async fn prepare(
     let mut settings =
         Settings { allow, with, ..args.base_settings(old, programs, &terraform, &region, invocation).await? };
     args.apply_to(&mut settings, &account).await?;
+    let unchanged = old
+        .filter(|old| old.settings.software == settings.software && (old.phase.is_live() || args.programs.is_empty()));
+    let kept = unchanged.and_then(|old| old.settings.pool_release());
+    change::set_pool_release(&mut settings, kept, &args.programs, invocation).await?;
     let has_fargate = |settings: &Settings| {
         settings.pools.values().flat_map(|pool| &pool.instance_types).any(|name| name.starts_with(fargate::PREFIX))
     };

@@ -14,7 +14,7 @@ use crate::{
         embedded,
         groups::Groups,
         prices::Prices,
-        programs::Programs,
+        programs::{self, Programs},
         rollout::Rollout,
         settings::{self, Size, Software},
         state::{GridRecord, Phase},
@@ -30,9 +30,10 @@ pub struct Args {
     /// Name of the grid
     #[arg(value_parser = settings::name)]
     pub name: String,
-    /// Directory of the new Linux programs [default: the directory of this program]
-    #[arg(long, value_name = "DIR", conflicts_with = "image")]
-    programs: Option<PathBuf>,
+    /// The new Linux programs: a directory, a tarball, a wheel or a release's URL; repeat it for a second architecture
+    /// [default: those of this version]
+    #[arg(long, value_name = "PATH|URL", conflicts_with = "image")]
+    programs: Vec<PathBuf>,
     /// Boot from this image, built with Packer
     #[arg(long, value_name = "AMI", value_parser = settings::image)]
     image: Option<String>,
@@ -59,13 +60,17 @@ pub async fn run(args: &Args, invocation: &Invocation) -> Result<(), Failure> {
         return Err(Failure::conflict(format!("`{name}` is {}", record.phase.describe())).hint(format!("run `{next}`")));
     }
     let terraform = Terraform::find(state.terraform(), *console).await?;
-    let programs = programs(args, &record)?;
+    let programs = programs(args, &record, *console).await?;
+    let changes_software = programs.is_some() || args.image.is_some();
     let account = Account::of(&record).await?;
     terraform.recover().await?;
     if let Some(programs) = programs {
-        record.settings.software = change::pack(programs, invocation).await?;
+        record.settings.software = Software::Release(change::pack(programs, invocation).await?);
     } else if let Some(id) = &args.image {
         record.settings.software = Software::Image(id.clone());
+    }
+    if changes_software && record.settings.pool_release().is_some() {
+        change::set_pool_release(&mut record.settings, None, &args.programs, invocation).await?;
     }
 
     let size = record.settings.size;
@@ -126,21 +131,11 @@ async fn confirm_and_back_up(connection: &Connection, size: Size, console: Conso
 }
 
 /// The programs to pack. Without options, an image stays, and so does the release of an interrupted upgrade.
-fn programs(args: &Args, record: &GridRecord) -> Result<Option<Programs>, Failure> {
+async fn programs(args: &Args, record: &GridRecord, console: Console) -> Result<Option<Programs>, Failure> {
     let is_resumed = record.phase == Phase::Upgrading && record.modules == embedded::digest();
     let stays = is_resumed || matches!(record.settings.software, Software::Image(_));
-    if args.image.is_some() || (args.programs.is_none() && stays) {
+    if args.image.is_some() || (args.programs.is_empty() && stays) {
         return Ok(None);
     }
-    let programs = Programs::find(args.programs.as_deref())?;
-    let (theirs, ours) = (programs.architecture, record.settings.architecture);
-    if theirs != ours {
-        let directory = programs.directory.display();
-        return Err(Failure::usage(
-            "",
-            format!("the programs in `{directory}` are for {theirs}, but the grid is {ours}"),
-        )
-        .hint(format!("pass the `bin` directory of a release for {ours} as `--programs`")));
-    }
-    Ok(Some(programs))
+    Box::pin(programs::find(&args.programs, &[record.settings.architecture], console)).await.map(Some)
 }

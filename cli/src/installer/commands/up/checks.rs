@@ -35,6 +35,11 @@ pub fn existing(args: &Args, old: &GridRecord) -> Result<(), Failure> {
         return Err(Failure::usage("region", format!("`{name}` is in {}, and can't move", old.settings.region))
             .hint("choose another name for a grid in another region"));
     }
+    let architecture = old.settings.architecture;
+    if old.phase.is_live() && args.architecture(Some(old)) == Some(architecture.other()) {
+        return Err(Failure::conflict(format!("`{name}` is {architecture}, and can't change that while it runs"))
+            .hint(format!("add a `--pool` of {} instance types, or create another grid", architecture.other())));
+    }
     if matches!(old.phase, Phase::Deleting | Phase::DeletingData) {
         return Err(Failure::conflict(format!("`{name}` is partly deleted"))
             .hint(format!("finish that with `millgrid aws down {name}` first")));

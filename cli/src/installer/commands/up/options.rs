@@ -13,9 +13,10 @@ use crate::{
         account::Account,
         addons::Addon,
         commands::{Invocation, change},
+        console::Console,
         embedded,
         pools::{self, MAX_SHARED_CPUS, Pool, PoolChoice},
-        programs::Programs,
+        programs::{self, Programs},
         quotas,
         settings::{self, Allow, Architecture, MAX_EMAILS, MAX_NETWORKS, Settings, Size, Software},
         state::GridRecord,
@@ -31,6 +32,7 @@ const SHORTEST_USUAL_PREFIX: u8 = 8;
 #[command(before_help = "Examples:
   millgrid aws up lab --region eu-central-1
   millgrid aws up lab --size small                # one coordinator; fits a new account
+  millgrid aws up lab --architecture arm64        # Graviton machines
   millgrid aws up lab --plan                      # only check the account and show the cost
   millgrid aws up lab --allow 203.0.113.0/24      # connect directly from your office
   millgrid aws up lab --with events,accounting    # job events, and a database of finished jobs
@@ -48,6 +50,9 @@ pub struct Args {
     /// Size of the grid; a small grid can grow later, but a standard one can't shrink [default: standard]
     #[arg(long)]
     pub size: Option<Size>,
+    /// Architecture of the coordinators and the default pools [default: that of --coordinator-type or of the programs]
+    #[arg(long, visible_alias = "arch", conflicts_with = "image")]
+    architecture: Option<Architecture>,
     /// Instance type of the coordinators [default: t3.medium, or t4g.medium on arm64]
     #[arg(long, value_name = "TYPE", value_parser = settings::instance_type)]
     pub coordinator_type: Option<String>,
@@ -75,9 +80,10 @@ pub struct Args {
     /// Turn off these services of --with, and delete their resources
     #[arg(long, value_name = "SERVICE,...", value_delimiter = ',', hide_possible_values = true)]
     without: Vec<Addon>,
-    /// Directory of the Linux programs for the machines [default: the directory of this program]
-    #[arg(long, value_name = "DIR", conflicts_with = "image")]
-    programs: Option<PathBuf>,
+    /// The Linux programs for the machines: a directory, a tarball, a wheel or a release's URL; repeat it for a second
+    /// architecture [default: those of this version]
+    #[arg(long, value_name = "PATH|URL", conflicts_with = "image")]
+    pub programs: Vec<PathBuf>,
     /// Boot from this image, built with Packer, instead of installing the programs on Amazon Linux
     #[arg(long, value_name = "AMI", value_parser = settings::image)]
     image: Option<String>,
@@ -106,6 +112,12 @@ impl Args {
         if self.email.len() > MAX_EMAILS || (self.email.len() > 1 && self.email.iter().any(|email| email == "none")) {
             return Err(Failure::usage("email", format!("give up to {MAX_EMAILS} addresses, or only `none`")));
         }
+        if let Some((name, architecture)) = self.coordinator_type.as_ref().zip(self.architecture)
+            && Architecture::of_type(name) != architecture
+        {
+            return Err(Failure::usage("coordinator-type", format!("`{name}` is not an {architecture} type"))
+                .hint("choose another type, or leave out one of the two options"));
+        }
         match self.without.iter().find(|addon| self.with.contains(addon)) {
             Some(addon) => Err(Failure::usage("without", format!("`{addon}` is in `--with` too"))),
             None => Ok(()),
@@ -118,13 +130,26 @@ impl Args {
         known.chain(&self.with).filter(|addon| !self.without.contains(addon)).copied().collect()
     }
 
+    /// The architecture that the options ask for. The coordinators' type decides only for a new grid.
+    pub fn architecture(&self, old: Option<&GridRecord>) -> Option<Architecture> {
+        self.architecture.or(self.coordinator_type.as_deref().filter(|_| old.is_none()).map(Architecture::of_type))
+    }
+
     /// The programs to pack. A stored release is kept unless it was packed with other scripts than this program's.
-    pub fn programs(&self, old: Option<&GridRecord>) -> Result<Option<Programs>, Failure> {
+    pub async fn programs(&self, old: Option<&GridRecord>, console: Console) -> Result<Option<Programs>, Failure> {
+        let asked = self.architecture(old);
         let is_stale = |old: &GridRecord| {
-            matches!(old.settings.software, Software::Release(_)) && old.modules != embedded::digest()
+            asked == Some(old.settings.architecture.other())
+                || (matches!(old.settings.software, Software::Release(_)) && old.modules != embedded::digest())
         };
-        let is_needed = self.programs.is_some() || (self.image.is_none() && old.is_none_or(is_stale));
-        is_needed.then(|| Programs::find(self.programs.as_deref())).transpose()
+        if self.programs.is_empty() && (self.image.is_some() || !old.is_none_or(is_stale)) {
+            return Ok(None);
+        }
+        let preferred = asked.or(old.map(|old| old.settings.architecture)).unwrap_or(Architecture::Amd64);
+        // A grid without machines takes the architecture of a single `--programs`.
+        let is_fixed = asked.is_some() || old.is_some_and(|old| old.phase.is_live() || self.programs.len() != 1);
+        let wanted = if is_fixed { vec![preferred] } else { vec![preferred, preferred.other()] };
+        Box::pin(programs::find(&self.programs, &wanted, console)).await.map(Some)
     }
 
     /// The grid's stored settings, or those of a new grid, with the software that its machines are to run.
@@ -137,7 +162,9 @@ impl Args {
         invocation: &Invocation,
     ) -> Result<Settings, Failure> {
         let (architecture, software) = match (programs, &self.image) {
-            (Some(programs), _) => (programs.architecture, change::pack(programs, invocation).await?),
+            (Some(programs), _) => {
+                (programs.architecture, Software::Release(change::pack(programs, invocation).await?))
+            }
             (None, Some(id)) => (image_architecture(terraform, region, id).await?, Software::Image(id.clone())),
             (None, None) => return Ok(old.expect("a new grid has programs").settings.clone()),
         };
