@@ -230,7 +230,9 @@ impl Indexes {
         }
         self.count_footprint(job, job.indexed.footprint, 0);
         job.indexed.open = open;
-        if let Some(parent) = proto::parent::of(job.text.spec()).filter(|parent| parent.job_id < id) {
+        if (open || !self.children.is_empty())
+            && let Some(parent) = proto::parent::of(job.text.spec()).filter(|parent| parent.job_id < id)
+        {
             let link = (parent.job_id, parent.index, id);
             if open {
                 self.children.insert(link)

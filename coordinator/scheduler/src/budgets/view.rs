@@ -26,6 +26,9 @@ impl State {
 
     /// The budgets of an owner's jobs in a queue that are at least 80% spent. An empty name is the default queue.
     pub fn budget_warnings(&self, owner: &str, queue: &str) -> Vec<v1::Budget> {
+        if self.budgets.is_empty() {
+            return Vec::new();
+        }
         let is_near =
             |budget: &&Budget| u128::from(budget.spent_nanos) * 100 >= u128::from(budget.limit_nanos) * WARNING_PERCENT;
         self.budgets_for(owner, queue).filter(is_near).map(|budget| self.budget_view(budget)).collect()

@@ -14,6 +14,9 @@ impl State {
     /// The revision of a leased attempt, and its time limit in milliseconds. Any other attempt gets the current ones.
     pub fn revision_of(&self, key: &AttemptKey) -> Option<(u32, u64)> {
         let job = self.jobs.get(key.job_id)?;
+        if job.revision() == 0 {
+            return Some((0, job.terms.ask.time_limit_ms));
+        }
         let record = job.records.get(&key.ordinal).filter(|record| record.attempt == key.attempt);
         let number = record.and_then(|record| record.lease()).map_or(job.revision(), |lease| lease.revision);
         Some((number, time_limit_ms(job, number)))
