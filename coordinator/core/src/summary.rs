@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use proto::{
+    Timestamp,
     internal::{Refusal, Sample, call_response::Response},
-    v1::{SeriesScope, SeriesSet},
+    v1::{JobUsage, SeriesScope, SeriesSet, TaskMap, Timeline},
 };
-use scheduler::{Grouping, JobFilter, State, TimelineQuery, Visibility};
+use scheduler::{Grouping, JobFilter, JobVersion, State, TimelineQuery, Visibility};
 
 use crate::{
     refusal,
@@ -54,6 +55,29 @@ impl Summary {
     /// The question, by which answers may be cached.
     pub fn question(&self) -> &Question {
         &self.question
+    }
+
+    /// The version of the finished job that alone determines the answer, if there is such a job.
+    pub fn version(&self) -> Option<JobVersion> {
+        match &self.question {
+            Question::TaskMap { job, .. } | Question::Usage { job } => self.state.finished_version(*job),
+            Question::Timeline(query) => self.state.finished_version(query.job?),
+            Question::Counts { .. } | Question::Flow { .. } | Question::Series { .. } => None,
+        }
+    }
+
+    /// Prepares an earlier answer to the same question and [version](Self::version) for this call. With a version, it is
+    /// still exact and gets the present time.
+    pub fn reuse(&self, mut answer: Response) -> Response {
+        if self.version().is_some()
+            && let Response::TaskMap(TaskMap { time, .. })
+            | Response::Timeline(Timeline { time, .. })
+            | Response::JobUsage(JobUsage { time, .. }) = &mut answer
+        {
+            let nanos = self.wall_ms.rem_euclid(1_000) as i32 * 1_000_000;
+            *time = Some(Timestamp { seconds: self.wall_ms.div_euclid(1_000), nanos });
+        }
+        answer
     }
 
     /// Computes the answer, which may take some hundred milliseconds.

@@ -71,5 +71,6 @@ pub use schedules::ScheduleOutcome;
 pub use snapshot::SnapshotError;
 pub use state::State;
 pub use view::{
-    Backlog, Grouping, Instruction, JobFilter, JobSubmissionView, LogLocation, Page, SessionView, TimelineQuery, Totals,
+    Backlog, Grouping, Instruction, JobFilter, JobSubmissionView, JobVersion, LogLocation, Page, SessionView,
+    TimelineQuery, Totals,
 };

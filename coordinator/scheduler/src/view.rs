@@ -8,7 +8,7 @@ mod tasks;
 mod totals;
 
 pub use self::grid::Backlog;
-pub use self::insights::{Grouping, TimelineQuery};
+pub use self::insights::{Grouping, JobVersion, TimelineQuery};
 pub(crate) use self::tasks::state_of;
 pub use self::totals::Totals;
 

@@ -24,7 +24,10 @@ use coordinator_core::{
 };
 use proto::internal::Sample;
 
-use self::{cache::Cache, file::SampleFile};
+use self::{
+    cache::{Cache, Key},
+    file::SampleFile,
+};
 use crate::{api::calls::overloaded, clock, threads::inbox::Inbox};
 
 /// Calls that may wait, in all and of one caller. Each holds a clone of the state.
@@ -119,10 +122,11 @@ fn run(inbox: &Receiver<Message>, core: &Inbox, series: &Series) {
             }
         }
         let Some((call, summary)) = turns.pop() else { continue };
-        let result = cache.get(summary.question(), Instant::now()).map(Ok).unwrap_or_else(|| {
+        let key = Key { question: summary.question().clone(), version: summary.version() };
+        let result = cache.get(&key, Instant::now()).map(|answer| Ok(summary.reuse(answer))).unwrap_or_else(|| {
             let begun = clock::thread_time();
             let answer = summary.compute(&series.read().0)?;
-            cache.keep(summary.question(), &answer, clock::thread_time().saturating_sub(begun), Instant::now());
+            cache.keep(key, &answer, clock::thread_time().saturating_sub(begun), Instant::now());
             Ok(answer)
         });
         core.push(Input::Summarized { call, result });

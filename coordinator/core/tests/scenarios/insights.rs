@@ -1,6 +1,6 @@
 //! The aggregates of `InsightService`: their values, the caller's rights, and their bounds.
 
-use coordinator_core::{CallId, Effect, Input, series::Samples};
+use coordinator_core::{CallId, Effect, Input, Summary, series::Samples};
 use proto::{
     Duration, Timestamp,
     internal::{Caller, Grant, Refusal, call_request::Request, call_response::Response},
@@ -95,7 +95,13 @@ fn counts_and_lists_agree_for_every_filter_and_caller() {
     submit(&mut harness, &bob, named("eval", sample::job()));
     ask(&mut harness, &bob, sample::cancel(3)).unwrap();
     let all = v1::ListJobsRequest { all: true, ..Default::default() };
-    let table: [(v1::ListJobsRequest, &[u64], &[u64]); 6] = [
+    let in_states = |states: &[v1::JobState]| v1::ListJobsRequest {
+        states: states.iter().map(|state| *state as i32).collect(),
+        ..all.clone()
+    };
+    let table: [(v1::ListJobsRequest, &[u64], &[u64]); 8] = [
+        (in_states(&[v1::JobState::Queued, v1::JobState::Running]), &[2, 1], &[2]),
+        (in_states(&[v1::JobState::Running, v1::JobState::Cancelled]), &[3, 1], &[3]),
         (Default::default(), &[1], &[2]),
         (all.clone(), &[3, 2, 1], &[3, 2]),
         (v1::ListJobsRequest { owner: "ann".to_owned(), ..all.clone() }, &[1], &[]),
@@ -219,6 +225,7 @@ fn a_workers_timeline_has_only_the_jobs_in_sight() {
     let (mut harness, bob) = (with_cpus(2), submitter("bob"));
     submit(&mut harness, &admin(), sample::job());
     submit(&mut harness, &bob, sample::job());
+    end_tasks(&mut harness, &[(1, 2, 0)]);
     let mut jobs = |caller: &Caller, worker: &str| {
         let request = v1::GetTimelineRequest { worker: worker.to_owned(), ..Default::default() };
         let timeline = answer!(&mut harness, caller, GetTimeline(request) -> Timeline);
@@ -306,6 +313,39 @@ fn about(job_id: u64) -> [Request; 4] {
     ]
 }
 
+/// The summaries for [`about`] job 1, whose calls take four numbers from `number` on.
+fn summaries(harness: &mut Harness, number: u64) -> Vec<Summary> {
+    for (request, number) in about(1).into_iter().zip(number..) {
+        harness.open(number, admin(), request);
+    }
+    let summary = |effect| if let Effect::Summarize { summary, .. } = effect { Some(*summary) } else { None };
+    std::mem::take(&mut harness.others).into_iter().filter_map(summary).collect()
+}
+
+#[test]
+fn answers_about_a_finished_job_stay_exact_until_it_is_retried() {
+    let mut harness = with_cpus(1);
+    submit(&mut harness, &admin(), sample::job());
+    assert!(summaries(&mut harness, 100).iter().all(|summary| summary.version().is_none()));
+    end_tasks(&mut harness, &[(1, 2, 3)]);
+    let compute = |summary: &Summary| summary.compute(&Samples::default()).unwrap();
+    let mut first: Vec<_> = summaries(&mut harness, 200).iter().map(|one| (one.version(), compute(one))).collect();
+    assert_eq!(first.pop().unwrap().0, None, "a flow depends on other jobs");
+
+    harness.wall_lead_ms = Some(1_234);
+    submit(&mut harness, &admin(), v1::JobSpec { hold: true, ..sample::job() });
+    for ((version, answer), later) in first.iter().zip(summaries(&mut harness, 300)) {
+        assert!(version.is_some() && later.version() == *version);
+        assert_ne!(*answer, compute(&later));
+        assert_eq!(later.reuse(answer.clone()), compute(&later));
+    }
+
+    ask(&mut harness, &admin(), Request::RetryJob(v1::RetryJobRequest { job_id: 1, ..Default::default() })).unwrap();
+    harness.report_end(1, 2, v1::AttemptKey { attempt: 2, ..sample::FIRST }, sample::success());
+    let retried = summaries(&mut harness, 400)[0].version();
+    assert!(retried.is_some() && retried != first[0].0);
+}
+
 #[test]
 fn a_job_that_is_missing_or_out_of_sight_is_refused() {
     let mut harness = Harness::leader();
@@ -353,7 +393,7 @@ fn an_archived_job_is_summed_up_as_before_and_counts_say_that_it_is_missing() {
     grid.ask(sample::submit("", after(&[job_id]))).unwrap();
     grid.keep_nothing();
     grid.settle();
-    assert!(grid.state().gone(job_id).is_some());
+    assert!(grid.state().gone(job_id).is_some() && grid.state().finished_version(job_id).is_some());
     let [map, timeline, usage, flow] = about(job_id).map(|request| grid.ask(request).unwrap());
     assert!(matches!(map, Response::TaskMap(map) if map.cancelled == [1]));
     assert!(matches!((timeline, usage), (Response::Timeline(_), Response::JobUsage(_))));

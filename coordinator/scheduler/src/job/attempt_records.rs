@@ -96,6 +96,18 @@ impl AttemptRecords {
         facts
     }
 
+    /// The sessions of [`Self::all`], newest first, without decoding the rest.
+    pub fn sessions(&self, position: usize) -> impl Iterator<Item = u64> {
+        let mut at = self.newest[position];
+        let sessions = std::iter::from_fn(move || {
+            let (head, rest) = (at != 0).then(|| self.head(at))?;
+            at = head.before;
+            // The flags and the cause take one byte each.
+            Some(varint(&mut &rest[2..]))
+        });
+        sessions.take(limits::ATTEMPTS as usize)
+    }
+
     pub fn append(&mut self, position: usize, base_ms: i64, fact: &EndedAttempt) {
         let mut before = self.newest[position];
         let mut depth = if before == 0 { 0 } else { self.head(before).0.depth + 1 };
@@ -164,6 +176,7 @@ impl AttemptRecords {
         self.newest[position] = at;
     }
 
+    #[inline]
     fn head(&self, at: u32) -> (Head, &[u8]) {
         let mut rest = &self.entries[at as usize - 1..];
         let back = varint(&mut rest) as u32;
@@ -259,7 +272,13 @@ impl AttemptRecords {
     }
 }
 
+#[inline]
 fn varint(rest: &mut &[u8]) -> u64 {
+    // Most numbers take one byte, and a scan reads millions of them.
+    if let [byte @ ..0x80, tail @ ..] = *rest {
+        *rest = tail;
+        return u64::from(*byte);
+    }
     decode_varint(rest).expect("facts were written by this module, or were looked through when they were decoded")
 }
 
@@ -278,7 +297,7 @@ mod tests {
     fn fact(attempt: u32) -> EndedAttempt {
         EndedAttempt {
             attempt,
-            session: 3,
+            session: u64::from(attempt) + 3,
             place: TaskPhase::Failed,
             cause: Cause::ExitCode,
             exit_code: -1,
@@ -310,6 +329,7 @@ mod tests {
         assert_eq!(facts.all(0, 1_700_000_000_000), [fact(5)]);
         let kept: Vec<u32> = facts.all(1, 1_700_000_000_000).iter().map(|fact| fact.attempt).collect();
         assert_eq!(kept, (1_000 - limits::ATTEMPTS + 1..=1_000).collect::<Vec<_>>());
+        assert!(facts.sessions(1).eq(kept.iter().rev().map(|attempt| fact(*attempt).session)));
         assert_eq!(facts.newest_attempt(1), 1_000);
         assert!(facts.entries.len() < 100 * 2 * limits::ATTEMPTS as usize, "{} bytes", facts.entries.len());
         assert!(facts.readable());

@@ -148,8 +148,13 @@ impl Jobs {
 
     /// The job with this id, if it is in the state.
     pub fn get(&self, id: u64) -> Option<&Job> {
+        self.shared(id).map(Arc::as_ref)
+    }
+
+    /// The pointer by which clones of the state share a job.
+    pub fn shared(&self, id: u64) -> Option<&Arc<Job>> {
         let (shard, position) = self.place_of(id)?;
-        self.shards.get(shard)?.jobs.get(position)?.as_deref()
+        self.shards.get(shard)?.jobs.get(position)?.as_ref()
     }
 
     pub fn get_mut(&mut self, id: u64) -> Option<&mut Job> {
@@ -295,8 +300,11 @@ impl Jobs {
     }
 
     /// The jobs in the state, by id.
-    pub fn iter(&self) -> impl Iterator<Item = (u64, &Job)> {
-        self.by_shard().flatten().map(|(id, job)| (id, job.as_ref()))
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (u64, &Job)> {
+        self.shards.iter().enumerate().flat_map(|(number, shard)| {
+            let jobs = shard.jobs.iter().enumerate();
+            jobs.filter_map(move |(position, job)| Some(((number * SHARD + position) as u64 + 1, job.as_deref()?)))
+        })
     }
 
     /// The jobs that have left the state, as runs: first id, count, and their common outcome and location.

@@ -77,7 +77,7 @@ impl Chunk {
         self.facts.as_ref().map_or(0, AttemptRecords::bytes)
     }
 
-    fn place(&self, position: u32) -> TaskPhase {
+    pub fn place(&self, position: u32) -> TaskPhase {
         let (word, bit) = (position as usize / 64, position % 64);
         let code = (0..3).fold(0, |code, plane| code | ((self.planes[plane][word] >> bit & 1) as u8) << plane);
         TaskPhase::from_code(code)

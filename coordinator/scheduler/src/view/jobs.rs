@@ -12,6 +12,9 @@ use crate::{
     limits,
 };
 
+pub(super) const ENDED_STATES: [JobState; 4] =
+    [JobState::Succeeded, JobState::Failed, JobState::Cancelled, JobState::Skipped];
+
 impl State {
     /// The labels of a job that is in the state.
     pub fn labels(&self, job: u64) -> Option<&BTreeMap<String, String>> {
@@ -176,12 +179,11 @@ impl State {
 }
 
 pub(super) fn wants_ended(filter: &JobFilter) -> bool {
-    let ended = [JobState::Succeeded, JobState::Failed, JobState::Cancelled, JobState::Skipped];
-    filter.ended || filter.states.iter().any(|state| ended.contains(state))
+    filter.ended || filter.states.iter().any(|state| ENDED_STATES.contains(state))
 }
 
 /// Whether a job that ended like this may be one that the filter shows.
-fn may_match(filter: &JobFilter, state: JobState) -> bool {
+pub(super) fn may_match(filter: &JobFilter, state: JobState) -> bool {
     wants_ended(filter) && (filter.states.is_empty() || filter.states.contains(&state))
 }
 

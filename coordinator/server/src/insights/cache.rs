@@ -7,6 +7,7 @@ use std::{
 
 use coordinator_core::Question;
 use proto::internal::call_response::Response;
+use scheduler::JobVersion;
 
 /// An answer is reused for this multiple of its processor time, so that polling it takes 0.5 % of a processor.
 const REUSE_FACTOR: u32 = 200;
@@ -16,24 +17,36 @@ const EXPENSIVE: Duration = Duration::from_millis(2);
 /// An answer has up to 3 MiB.
 const MAX_ANSWERS: usize = 32;
 
+#[derive(PartialEq)]
+pub struct Key {
+    pub question: Question,
+    /// With a version, the answer can't become stale, and is kept until nobody has asked for [`MAX_REUSE_TIME`].
+    pub version: Option<JobVersion>,
+}
+
 /// The answers, oldest first, each with the end of its reuse.
 #[derive(Default)]
-pub struct Cache(VecDeque<(Question, Response, Instant)>);
+pub struct Cache(VecDeque<(Key, Response, Instant)>);
 
 impl Cache {
-    pub fn get(&mut self, question: &Question, now: Instant) -> Option<Response> {
+    pub fn get(&mut self, key: &Key, now: Instant) -> Option<Response> {
         self.0.retain(|(_, _, until)| now < *until);
-        self.0.iter().find(|(known, _, _)| known == question).map(|(_, answer, _)| answer.clone())
+        let (_, answer, until) = self.0.iter_mut().find(|(known, _, _)| known == key)?;
+        if key.version.is_some() {
+            *until = now + MAX_REUSE_TIME;
+        }
+        Some(answer.clone())
     }
 
-    pub fn keep(&mut self, question: &Question, answer: &Response, took: Duration, now: Instant) {
+    pub fn keep(&mut self, key: Key, answer: &Response, took: Duration, now: Instant) {
         if took < EXPENSIVE {
             return;
         }
         if self.0.len() >= MAX_ANSWERS {
             self.0.pop_front();
         }
-        self.0.push_back((question.clone(), answer.clone(), now + (took * REUSE_FACTOR).min(MAX_REUSE_TIME)));
+        let reuse_time = if key.version.is_some() { MAX_REUSE_TIME } else { (took * REUSE_FACTOR).min(MAX_REUSE_TIME) };
+        self.0.push_back((key, answer.clone(), now + reuse_time));
     }
 }
 
@@ -44,15 +57,25 @@ mod tests {
 
     use super::*;
 
-    fn flow(job: u64, sight: Option<Visibility>) -> Question {
-        Question::Flow { job, sight, max_jobs: 1 }
+    fn flow(job: u64, sight: Option<Visibility>) -> Key {
+        Key { question: Question::Flow { job, sight, max_jobs: 1 }, version: None }
+    }
+
+    #[test]
+    fn an_answer_about_a_finished_job_is_kept_while_it_is_polled() {
+        let (mut cache, now) = (Cache::default(), Instant::now());
+        let finished = || Key { question: Question::Usage { job: 1 }, version: Some(JobVersion::default()) };
+        cache.keep(finished(), &Response::JobUsage(Default::default()), EXPENSIVE, now);
+        assert_eq!(cache.get(&Key { version: None, ..finished() }, now), None);
+        let kept = [20, 40, 60, 90].map(|after_s| cache.get(&finished(), now + Duration::from_secs(after_s)).is_some());
+        assert_eq!(kept, [true, true, true, false]);
     }
 
     #[test]
     fn an_answer_is_reused_in_proportion_to_its_cost_and_only_for_the_same_sight() {
         let (mut cache, now, answer) = (Cache::default(), Instant::now(), Response::Flow(Flow::default()));
         for (job, took_ms) in [(1, 1), (2, 10), (3, 1_000)] {
-            cache.keep(&flow(job, None), &answer, Duration::from_millis(took_ms), now);
+            cache.keep(flow(job, None), &answer, Duration::from_millis(took_ms), now);
         }
         let limited = Visibility { owner: "bob".to_owned(), queues: [].into() };
         assert_eq!(cache.get(&flow(3, Some(limited)), now), None);

@@ -9,7 +9,7 @@ use crate::{
     job::Job,
     limits,
     view::{
-        jobs::{matches, task_counts, wants_ended},
+        jobs::{ENDED_STATES, matches, may_match, task_counts, wants_ended},
         timestamp,
     },
 };
@@ -54,15 +54,13 @@ impl State {
     /// Counts the jobs that [`State::jobs`] would list, except those in the history.
     pub fn count_jobs(&self, filter: &JobFilter, grouping: Option<&Grouping>, now_ms: i64) -> JobCounts {
         let (jobs, truncated) = match &filter.worker {
-            Some(worker) => {
-                let held = self.jobs_held_by(worker).into_iter();
-                (held.filter_map(|id| Some((id, self.jobs.get(id)?))).collect(), false)
-            }
-            None => self.newest_jobs(),
+            Some(worker) => (self.jobs_with_ids(self.jobs_held_by(worker)), false),
+            None if ENDED_STATES.into_iter().any(|state| may_match(filter, state)) => self.newest_jobs(),
+            None => self.newest_open_jobs(),
         };
         let is_recent = |job: &Job| filter.created_after_ms.is_none_or(|after| job.created_ms >= after);
         let (mut total, mut groups) = (Tally::default(), BTreeMap::<&str, Tally>::new());
-        for (_, job) in jobs.into_iter().filter(|(_, job)| is_recent(job) && matches(filter, job)) {
+        for (_, job) in jobs.filter(|(_, job)| is_recent(job) && matches(filter, job)) {
             total.add(job);
             let Some(key) = grouping.map(|grouping| grouping.key(job)) else { continue };
             if let Some(group) = groups.get_mut(key) {

@@ -1,9 +1,6 @@
 //! Attempts over time: one by one if they are few, else as the occupancy of each worker.
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-};
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use proto::v1::{Cause, TaskState, Timeline, TimelineAttempt, WorkerOccupancy};
 
@@ -47,8 +44,8 @@ struct Run {
 /// The attempts that were found so far.
 struct Scan<'a> {
     state: &'a State,
-    /// The sessions of the chosen worker, past and present.
-    sessions: Option<BTreeSet<u64>>,
+    /// The sessions of the chosen worker, past and present, in ascending order.
+    sessions: Option<Vec<u64>>,
     window: (i64, i64),
     max_attempts: usize,
     now_ms: i64,
@@ -64,7 +61,7 @@ impl State {
     /// The timeline of a job or a worker; `None` if the job is not in the state.
     pub fn timeline(&self, query: &TimelineQuery, now_ms: i64) -> Option<Timeline> {
         let (jobs, mut truncated) = match query.job {
-            Some(id) => (vec![(id, self.jobs.get(id)?)], false),
+            Some(id) => self.jobs.get(id).map(|_| (self.jobs_with_ids(vec![id]), false))?,
             None => self.newest_jobs(),
         };
         let (start_ms, end_ms) = (query.start_ms.map(clamp), query.end_ms.map(clamp));
@@ -85,7 +82,7 @@ impl State {
         };
         let is_seen = |job: &Job| query.sight.as_ref().is_none_or(|s| s.includes(&job.terms.owner, &job.terms.queue));
         let ended_before = |job: &Job| job.ended_ms.get().zip(start_ms).is_some_and(|(end, start)| end < start);
-        for (id, job) in jobs.into_iter().filter(|(_, job)| !ended_before(job) && is_seen(job)) {
+        for (id, job) in jobs.filter(|(_, job)| !ended_before(job) && is_seen(job)) {
             if !scan.add_job(id, job) {
                 truncated = true;
                 break;
@@ -166,10 +163,17 @@ impl Scan<'_> {
                 continue;
             };
             for position in 0..facts.newest.len() {
-                let all = facts.all(position, job.created_ms);
-                self.looks += all.len().max(1);
+                let (mut count, mut is_wanted) = (0, false);
+                for session in facts.sessions(position) {
+                    count += 1;
+                    is_wanted |= self.covers(session);
+                }
+                self.looks += usize::max(count, 1);
+                if !is_wanted {
+                    continue;
+                }
                 // A fact without a session stands for an attempt that was returned unstarted.
-                for fact in all.iter().filter(|fact| fact.session != 0) {
+                for fact in facts.all(position, job.created_ms).iter().filter(|fact| fact.session != 0) {
                     self.add(job, number * CHUNK + position as u32, fact.session, ended(job_id, fact));
                 }
             }
@@ -177,12 +181,15 @@ impl Scan<'_> {
         true
     }
 
+    fn covers(&self, session: u64) -> bool {
+        self.sessions.as_ref().is_none_or(|sessions| sessions.binary_search(&session).is_ok())
+    }
+
     /// Adds an attempt if it is on the worker and in the window. Fills in its index and its worker.
     fn add(&mut self, job: &Job, ordinal: u32, session: u64, attempt: TimelineAttempt) {
         let grant_ms = clamp(attempt.grant_ms);
         let end_ms = clamp(attempt.end_ms.unwrap_or(self.now_ms)).max(grant_ms);
-        let is_elsewhere = self.sessions.as_ref().is_some_and(|sessions| !sessions.contains(&session));
-        if is_elsewhere || end_ms < self.window.0 || grant_ms > self.window.1 {
+        if !self.covers(session) || end_ms < self.window.0 || grant_ms > self.window.1 {
             return;
         }
         // The start is by the worker's clock, and the grant by the leader's.

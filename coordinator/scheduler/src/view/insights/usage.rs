@@ -16,13 +16,14 @@ impl State {
     pub fn job_usage(&self, id: u64, now_ms: i64) -> Option<JobUsage> {
         let (job, (requested, time_limit_ms)) = (self.jobs.get(id)?, self.needs(id)?);
         let (mut ordinals, mut seconds, mut cpus, mut memory_mib) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-        let mut chunks = job.tasks.chunks_from(0).filter_map(|(number, chunk)| Some((number, chunk.facts.as_ref()?)));
-        for (number, facts) in chunks.by_ref().take(limits::INSIGHT_SCAN / CHUNK as usize) {
+        let mut chunks =
+            job.tasks.chunks_from(0).filter_map(|(number, chunk)| Some((number, chunk, chunk.facts.as_ref()?)));
+        for (number, chunk, facts) in chunks.by_ref().take(limits::INSIGHT_SCAN / CHUNK as usize) {
             for position in 0..facts.newest.len() {
                 let Some(fact) = facts.newest(position, job.created_ms) else { continue };
                 let ordinal = number * CHUNK + position as u32;
                 let has_finished = matches!(fact.place, TaskPhase::Succeeded | TaskPhase::Failed);
-                if has_finished && fact.run_ms > 0 && job.tasks.place(ordinal) == fact.place {
+                if has_finished && fact.run_ms > 0 && chunk.place(position as u32) == fact.place {
                     ordinals.push(ordinal);
                     seconds.push(fact.run_ms as f64 / 1_000.0);
                     cpus.push(fact.cpu_ms as f64 / fact.run_ms as f64);
