@@ -1,9 +1,12 @@
-//! The calls that the pages of `cli/ui/src/pages/` repeat, and their pauses.
+//! The calls that the pages of `cli/ui/src/pages/` repeat, and their pauses. Calls made once a minute are left out.
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
 use client::{Error, Grid};
-use proto::{methods::Unary, v1};
+use proto::{
+    methods::Unary,
+    v1::{self, JobState, SeriesScope, count_jobs_request::GroupBy},
+};
 use tokio::time::sleep;
 
 type Answer = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
@@ -45,23 +48,30 @@ fn every<R: Unary + Clone + Sync>(seconds: u64, request: R) -> Poll {
     Poll { pause: Duration::from_secs(seconds), call: Arc::new(call) }
 }
 
-/// Ten tabs, each with another page. `job_id` is the large array.
+/// Ten tabs, each with another page. `job_id` is the large array, which has finished.
 pub fn all(job_id: u64) -> Vec<Page> {
     let all = || v1::ListJobsRequest { all: true, page_size: 100, ..Default::default() };
-    let count = |group_by: v1::count_jobs_request::GroupBy| {
-        every(3, v1::CountJobsRequest { filter: Some(all()), group_by: group_by.into(), label: String::new() })
+    let count = |filter, group_by: GroupBy| {
+        every(3, v1::CountJobsRequest { filter: Some(filter), group_by: group_by.into(), label: String::new() })
     };
-    let total = || count(v1::count_jobs_request::GroupBy::Unspecified);
-    let series = |scope: v1::SeriesScope| every(5, v1::GetSeriesRequest { scope: scope.into(), ..Default::default() });
+    let open = [JobState::Waiting, JobState::Queued, JobState::Running].map(i32::from);
+    let backlog = || count(v1::ListJobsRequest { states: open.to_vec(), ..all() }, GroupBy::Queue);
+    let budgets = || every(10, v1::ListBudgetsRequest {});
+    let series = |scope: SeriesScope| every(5, v1::GetSeriesRequest { scope: scope.into(), ..Default::default() });
+    let jobs = vec![
+        count(all(), GroupBy::Unspecified),
+        every(3, v1::ListJobsRequest { page_size: 50, ..all() }),
+        every(30, v1::ListQueuesRequest::default()),
+        series(SeriesScope::Grid),
+        backlog(),
+        budgets(),
+    ];
     let job = || every(2, v1::GetJobRequest { job_id, last: false });
     let worker = || "sim-0".to_owned();
     let page = |name, polls| Page { name, polls };
     vec![
-        page("jobs", vec![total(), every(3, all()), series(v1::SeriesScope::Grid)]),
-        page(
-            "jobs by owner",
-            vec![total(), count(v1::count_jobs_request::GroupBy::Owner), series(v1::SeriesScope::Grid)],
-        ),
+        page("jobs", jobs.clone()),
+        page("jobs by owner", [jobs, vec![count(all(), GroupBy::Owner)]].concat()),
         page(
             "job",
             vec![
@@ -82,11 +92,13 @@ pub fn all(job_id: u64) -> Vec<Page> {
             vec![
                 every(3, v1::ListQueuesRequest::default()),
                 every(10, v1::ListLicensesRequest::default()),
-                series(v1::SeriesScope::Grid),
-                series(v1::SeriesScope::Queue),
+                series(SeriesScope::Grid),
+                series(SeriesScope::Queue),
+                backlog(),
+                budgets(),
             ],
         ),
-        page("pools", vec![every(5, v1::ListPoolsRequest::default()), series(v1::SeriesScope::Pool)]),
+        page("pools", vec![every(5, v1::ListPoolsRequest::default()), series(SeriesScope::Pool)]),
         page("workers", vec![every(5, v1::ListWorkersRequest::default())]),
         page(
             "worker",
