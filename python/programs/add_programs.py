@@ -12,6 +12,11 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 PROGRAMS = ("millgrid", "millgrid-coordinator", "millgrid-worker", "millgrid-machine")
 #: `e_machine` of the ELF header.
 MACHINES = {62: "x86_64", 183: "aarch64"}
+#: The magic number and `cputype` of a Mach-O header. `cargo xtask wheel` builds for macOS 11 and newer.
+MACOS_TAGS = {
+    bytes.fromhex("cffaedfe 0c000001"): "macosx_11_0_arm64",
+    bytes.fromhex("cffaedfe 07000001"): "macosx_11_0_x86_64",
+}
 
 
 class Programs(BuildHookInterface[Any]):
@@ -21,19 +26,22 @@ class Programs(BuildHookInterface[Any]):
         """Adds them as scripts, which pip makes executable and puts beside Python."""
         if version == "editable":
             raise RuntimeError("programs can't be installed as editable; use `cargo xtask install`")
-        found = [self._folder() / name for name in PROGRAMS]
+        (client,) = self._find(("millgrid",))
+        with client.open("rb") as file:
+            macos = MACOS_TAGS.get(file.read(8))
+        found = [client] if macos else self._find(PROGRAMS)
         build_data["shared_scripts"] = {str(path): path.name for path in found}
         build_data["pure_python"] = False
-        build_data["tag"] = f"py3-none-{platform([path.read_bytes() for path in found])}"
+        build_data["tag"] = f"py3-none-{macos or platform([path.read_bytes() for path in found])}"
 
-    def _folder(self) -> Path:
+    def _find(self, names: tuple[str, ...]) -> list[Path]:
         target = Path(os.environ.get("CARGO_TARGET_DIR") or Path(self.root).parent.parent / "target")
         folder = Path(os.environ.get("MILLGRID_BINARIES") or target / "release").absolute()
-        missing = [name for name in PROGRAMS if not (folder / name).is_file()]
+        missing = [name for name in names if not (folder / name).is_file()]
         if missing:
             hint = "build with `cargo xtask wheel`, or name their folder with MILLGRID_BINARIES"
             raise FileNotFoundError(f"{', '.join(missing)}: not in {folder}; {hint}")
-        return folder
+        return [folder / name for name in names]
 
 
 def platform(programs: list[bytes]) -> str:

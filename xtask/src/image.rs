@@ -13,7 +13,7 @@ use anyhow::{Context, bail, ensure};
 use serde_json::json;
 
 use self::layout::Layout;
-use crate::{package, process::Interrupt, python::on_path, tools, ui, workspace::Workspace};
+use crate::{checksums, cross::Target, package, process::Interrupt, python::on_path, tools, ui, workspace::Workspace};
 
 const NAME: &str = "localhost/millgrid:latest";
 const BASE: &str = include_str!("image/base.sh");
@@ -22,25 +22,35 @@ const BASE: &str = include_str!("image/base.sh");
 #[derive(clap::Args)]
 pub struct Options {
     /// Take the four programs from this directory instead of building them
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", conflicts_with = "target")]
     programs: Option<PathBuf>,
-    /// The archive to write
-    #[arg(long, value_name = "FILE", default_value = "dist/millgrid-image.tar")]
-    output: PathBuf,
+    /// The archive to write [default: dist/millgrid-image.tar, or dist/millgrid-image-TARGET.tar]
+    #[arg(long, value_name = "FILE")]
+    output: Option<PathBuf>,
 }
 
 /// Builds the image on a base of the newest packages.
 pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: Options) -> anyhow::Result<ExitCode> {
     ensure!(on_path("apt-get").is_some(), "the image's base comes from `apt-get`; build it on Debian or Ubuntu");
-    ensure!(!options.output.is_dir(), "{} is a directory; give --output a file's name", options.output.display());
+    let suffix = workspace.cross.map(|target| format!("-{}", target.name())).unwrap_or_default();
+    let output = options.output.clone().unwrap_or_else(|| format!("dist/millgrid-image{suffix}.tar").into());
+    ensure!(!output.is_dir(), "{} is a directory; give --output a file's name", output.display());
+    // The base comes first, so that a failure doesn't waste a build.
+    let base = tempfile::tempdir()?;
+    fetch_base(
+        base.path(),
+        options.programs.as_deref().map_or(Ok(workspace.architecture()), architecture)?,
+        interrupt,
+    )?;
     let programs = match options.programs {
         Some(directory) => directory,
         None => workspace.build(package::programs(), interrupt).map(|()| workspace.programs())?,
     };
-    let base = tempfile::tempdir()?;
-    fetch_base(base.path(), &programs, interrupt)?;
-    write(workspace, base.path(), &programs, &path::absolute(&options.output)?, interrupt)?;
-    println!("{}", options.output.display());
+    write(workspace, base.path(), &programs, &path::absolute(&output)?, interrupt)?;
+    if options.output.is_none() {
+        checksums::write(Path::new("dist"), interrupt)?;
+    }
+    println!("{}", output.display());
     Ok(ExitCode::SUCCESS)
 }
 
@@ -54,11 +64,16 @@ pub fn for_tests(workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Result
 
 /// The base for the built programs, unpacked in `root` below the returned directory.
 pub fn cached_base(workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Result<PathBuf> {
-    tools::cached(workspace.cache("image-base"), BASE, |base| fetch_base(base, &workspace.programs(), interrupt))
+    tools::cached(workspace.cache("image-base"), BASE, |base| fetch_base(base, workspace.architecture(), interrupt))
 }
 
-fn fetch_base(into: &Path, programs: &Path, interrupt: &Interrupt) -> anyhow::Result<()> {
-    tools::script(into, BASE, &[architecture(programs)?.as_ref()], interrupt).context("can't fetch the image's base")
+fn fetch_base(into: &Path, architecture: Target, interrupt: &Interrupt) -> anyhow::Result<()> {
+    let name = architecture.name();
+    // Ubuntu keeps arm64 and amd64 on different servers.
+    let hint =
+        if architecture == Target::HOST { "" } else { "; apt's sources must have that architecture, as Debian's do" };
+    tools::script(into, BASE, &[name.as_ref()], interrupt)
+        .with_context(|| format!("can't fetch the image's base for {name}{hint}"))
 }
 
 fn write(
@@ -87,25 +102,25 @@ fn write(
         "Env": ["PATH=/usr/local/bin:/usr/sbin:/usr/bin:/opt/millgrid/bin", "LANG=C.UTF-8"],
     });
     let layout = Layout { directory: work.path().join("layout"), interrupt };
-    Ok(fs::rename(layout.archive(NAME, architecture(programs)?, &process, &[&base, &own])?, output)?)
+    Ok(fs::rename(layout.archive(NAME, architecture(programs)?.name(), &process, &[&base, &own])?, output)?)
 }
 
-/// The architecture of all four programs, as Debian and OCI name it.
-fn architecture(programs: &Path) -> anyhow::Result<&'static str> {
+/// The architecture of all four programs.
+fn architecture(programs: &Path) -> anyhow::Result<Target> {
     let all: Vec<_> =
         package::programs().map(|name| architecture_of(&programs.join(name))).collect::<Result<_, _>>()?;
     ensure!(all.iter().all(|one| *one == all[0]), "the programs in {} differ in architecture", programs.display());
     Ok(all[0])
 }
 
-fn architecture_of(program: &Path) -> anyhow::Result<&'static str> {
+fn architecture_of(program: &Path) -> anyhow::Result<Target> {
     let mut header = [0; 20];
     let read = File::open(program).and_then(|mut file| file.read_exact(&mut header));
     read.with_context(|| format!("can't read {}; the image needs all four programs", program.display()))?;
     // The last two bytes are ELF's `e_machine`.
     match header {
-        [0x7f, b'E', b'L', b'F', .., 62, 0] => Ok("amd64"),
-        [0x7f, b'E', b'L', b'F', .., 183, 0] => Ok("arm64"),
+        [0x7f, b'E', b'L', b'F', .., 62, 0] => Ok(Target::Amd64),
+        [0x7f, b'E', b'L', b'F', .., 183, 0] => Ok(Target::Arm64),
         _ => bail!("{} is not a Linux program for x86-64 or ARM64", program.display()),
     }
 }

@@ -17,18 +17,32 @@ use crate::{
 /// Debian 12 has glibc 2.36, and its builds need no symbol that Amazon Linux 2023 lacks.
 const PORTABLE_GLIBC_MINOR: u32 = 36;
 
+/// The options of `cargo xtask install`.
+#[derive(clap::Args)]
+pub struct Options {
+    /// They go to PREFIX/bin
+    #[arg(long, default_value = "~/.local")]
+    prefix: PathBuf,
+    /// Leave out millgrid-machine, which only `millgrid aws up` needs and which takes longest to build
+    #[arg(long)]
+    without_aws: bool,
+}
+
 /// Builds and copies.
-pub fn run(workspace: &Workspace, interrupt: &Interrupt, prefix: &Path, without_aws: bool) -> anyhow::Result<ExitCode> {
-    let programs: Vec<&str> = if without_aws { BINARIES.to_vec() } else { package::programs().collect() };
+pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> anyhow::Result<ExitCode> {
+    let mut programs: Vec<&str> = if options.without_aws { BINARIES.to_vec() } else { package::programs().collect() };
+    programs.retain(|name| workspace.can_build(name));
     let libc = Command::new("getconf").arg("GNU_LIBC_VERSION").output().map(|output| output.stdout).unwrap_or_default();
-    if !without_aws && !builds_for_amazon_linux(&String::from_utf8_lossy(&libc)) {
+    let is_portable = workspace.cross.is_some() || builds_for_amazon_linux(&String::from_utf8_lossy(&libc));
+    if programs.contains(&"millgrid-machine") && !is_portable {
         eprintln!(
-            "note: `millgrid aws up` will probably refuse programs built on this system, since they must run on Amazon \
-             Linux 2023; build them on Debian 12 or Ubuntu 22.04, and pass them as `--programs`"
+            "note: `millgrid aws up` will probably refuse programs built for this system, since they must run on Amazon \
+             Linux 2023; add `--target {}`",
+            workspace.architecture().name()
         );
     }
     workspace.build(programs.iter().copied(), interrupt)?;
-    let folder = expand(prefix)?.join("bin");
+    let folder = expand(&options.prefix)?.join("bin");
     fs::create_dir_all(&folder).with_context(|| format!("can't make {}", folder.display()))?;
     for name in programs {
         let to = folder.join(name);

@@ -1,6 +1,9 @@
 //! The project's own commands, run as `cargo xtask COMMAND`.
 
 mod bench;
+mod checksums;
+mod commit;
+mod cross;
 mod demo;
 mod docs;
 mod estimate;
@@ -21,9 +24,11 @@ mod workspace;
 
 use std::{path::PathBuf, process::ExitCode};
 
+use anyhow::ensure;
 use clap::{Parser, Subcommand};
 
 use crate::{
+    cross::{Target, WithTarget},
     process::Interrupt,
     workspace::{Profile, Workspace},
 };
@@ -63,9 +68,9 @@ enum Command {
         programs: PathBuf,
     },
     /// Run the benchmarks of docs/benchmarks.md
-    Bench(bench::Options),
+    Bench(WithTarget<bench::Options>),
     /// Check the guarantees by a long simulation and an hour of real processes under random faults. Needs root
-    Prove(prove::Options),
+    Prove(WithTarget<prove::Options>),
     /// Run the whole grid on one thread from a seed, with faults
     Simulate {
         /// --seed S, --seeds N, --minutes M, --plant BUG, --plant list, --until INVARIANTS, --scenario NAME, --twice
@@ -82,19 +87,11 @@ enum Command {
         arguments: Vec<String>,
     },
     /// Build two wheels: the Python package, and the programs for `pip install`
-    Wheel {
-        /// Where to put them
-        #[arg(long, default_value = "dist")]
-        into: PathBuf,
-    },
+    Wheel(WithTarget<package::Options>),
     /// Build a release: a tarball and a Debian package, with a bill of materials and checksums
-    Package {
-        /// Where to put it
-        #[arg(long, default_value = "dist")]
-        into: PathBuf,
-    },
+    Package(WithTarget<package::Options>),
     /// Build the container image as an OCI archive; needs Debian or Ubuntu, but no root and no daemon
-    Image(image::Options),
+    Image(WithTarget<image::Options>),
     /// Upgrade a busy grid from a released commit to this checkout, and check that nothing is lost
     UpgradeTest(upgrade::Options),
     /// Run a grid on an emulated AWS: pools, Spot interruptions, a lost zone, a lost disk, an upgrade, a restore. Needs root
@@ -104,26 +101,35 @@ enum Command {
         tasks: u32,
     },
     /// Build, and put the programs on the PATH
-    Install {
-        /// They go to PREFIX/bin
-        #[arg(long, default_value = "~/.local")]
-        prefix: PathBuf,
-        /// Leave out millgrid-machine, which only `millgrid aws up` needs and which takes longest to build
-        #[arg(long)]
-        without_aws: bool,
-    },
+    Install(WithTarget<install::Options>),
 }
 
 impl Command {
     fn profile(&self) -> Profile {
         match self {
-            Self::Install { .. }
-            | Self::Package { .. }
-            | Self::Wheel { .. }
-            | Self::Image(_)
-            | Self::Bench(_)
-            | Self::Prove(_) => Profile::Release,
+            Self::Install(_) | Self::Package(_) | Self::Wheel(_) | Self::Image(_) | Self::Bench(_) | Self::Prove(_) => {
+                Profile::Release
+            }
             _ => Profile::Dev,
+        }
+    }
+
+    /// The command's `--target`. Fails if the command needs programs that run here, and the target's wouldn't.
+    fn target(&self) -> anyhow::Result<Option<Target>> {
+        match *self {
+            Self::Package(WithTarget { target, .. })
+            | Self::Wheel(WithTarget { target, .. })
+            | Self::Image(WithTarget { target, .. }) => Ok(target),
+            Self::Install(WithTarget { target, .. })
+            | Self::Bench(WithTarget { target, .. })
+            | Self::Prove(WithTarget { target, .. }) => {
+                ensure!(
+                    target.is_none_or(Target::runs_here),
+                    "this machine can't run the programs of that --target; only `package`, `wheel` and `image` build for other machines"
+                );
+                Ok(target)
+            }
+            _ => Ok(None),
         }
     }
 }
@@ -140,8 +146,11 @@ fn main() -> ExitCode {
 }
 
 fn run(command: Command) -> anyhow::Result<ExitCode> {
-    let workspace = Workspace::open(command.profile())?;
+    let workspace = Workspace { cross: command.target()?, ..Workspace::open(command.profile())? };
     let interrupt = Interrupt::register()?;
+    if let Some(target) = workspace.cross {
+        target.require_std(&interrupt)?;
+    }
     match command {
         Command::Demo(options) => demo::run(&workspace, &interrupt, &options),
         Command::Test(options) => test::run(&workspace, &interrupt, &options),
@@ -152,8 +161,8 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::RecordInterface { checkout, programs } => {
             test::compat::record(&workspace, &interrupt, &checkout, &programs)
         }
-        Command::Bench(options) => bench::run(&workspace, &interrupt, &options),
-        Command::Prove(options) => prove::run(&workspace, &interrupt, &options),
+        Command::Bench(WithTarget { options, .. }) => bench::run(&workspace, &interrupt, &options),
+        Command::Prove(WithTarget { options, .. }) => prove::run(&workspace, &interrupt, &options),
         Command::Simulate { arguments } => {
             let mut simulate = workspace.built("simulation", &interrupt)?;
             simulate.args(arguments);
@@ -161,12 +170,12 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
         Command::Fuzz(options) => fuzz::run(&workspace, &interrupt, &options),
         Command::AwsSmoke { arguments } => python::aws_smoke(&workspace, &interrupt, &arguments),
-        Command::Wheel { into } => wheel::run(&workspace, &interrupt, &into),
-        Command::Package { into } => package::run(&workspace, &interrupt, &into),
-        Command::Image(options) => image::run(&workspace, &interrupt, options),
+        Command::Wheel(WithTarget { options, .. }) => wheel::run(&workspace, &interrupt, &options),
+        Command::Package(WithTarget { options, .. }) => package::run(&workspace, &interrupt, &options),
+        Command::Image(WithTarget { options, .. }) => image::run(&workspace, &interrupt, options),
         Command::UpgradeTest(options) => upgrade::run(&workspace, &interrupt, &options),
         Command::Day { tasks } => test::day(&workspace, &interrupt, tasks),
-        Command::Install { prefix, without_aws } => install::run(&workspace, &interrupt, &prefix, without_aws),
+        Command::Install(WithTarget { options, .. }) => install::run(&workspace, &interrupt, &options),
     }
 }
 
@@ -186,5 +195,22 @@ mod tests {
         let profile = |command: &str| Options::parse_from(["xtask", command]).command.profile();
         assert_eq!(["install", "package", "wheel", "image", "bench", "prove"].map(profile), [Profile::Release; 6]);
         assert_eq!(["demo", "test", "soak", "day", "simulate", "fuzz"].map(profile), [Profile::Dev; 6]);
+    }
+
+    #[test]
+    fn a_target_has_its_own_directory_and_a_foreign_one_can_only_be_packed() -> anyhow::Result<()> {
+        let parse =
+            |command, target: &str| Options::try_parse_from(["xtask", command, "--target", target])?.command.target();
+        for target in [Target::Amd64, Target::Arm64] {
+            for command in ["package", "wheel", "image"] {
+                assert_eq!([parse(command, target.name())?, parse(command, &target.triple())?], [Some(target); 2]);
+            }
+            for command in ["install", "bench", "prove"] {
+                assert_eq!(parse(command, target.name()).ok(), target.runs_here().then_some(Some(target)));
+            }
+        }
+        let workspace = Workspace { cross: Some(Target::Arm64), ..Workspace::open(Profile::Release)? };
+        assert_eq!(workspace.programs(), workspace.target.join("aarch64-unknown-linux-gnu/release"));
+        Ok(())
     }
 }

@@ -1,5 +1,5 @@
-//! `cargo xtask package`: a release for this machine's architecture, as a folder, a tarball and a Debian package, with a bill
-//! of materials and checksums.
+//! `cargo xtask package`: a release for one architecture, as a folder, a tarball and a Debian package, with a bill of
+//! materials and checksums.
 
 mod sbom;
 
@@ -12,6 +12,8 @@ use std::{
 use anyhow::{Context, bail, ensure};
 
 use crate::{
+    checksums,
+    cross::Target,
     process::{self, Interrupt},
     python::on_path,
     ui,
@@ -19,8 +21,6 @@ use crate::{
 };
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// The architecture as Debian and `packer/` name it.
-const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
 /// Amazon Linux 2023 and RHEL 9 have glibc 2.34; Debian 12 and Ubuntu 22.04 have newer ones.
 const PORTABLE_GLIBC_MINOR: u32 = 34;
 /// The path at which each shell looks for completions, below a prefix.
@@ -29,6 +29,22 @@ const COMPLETIONS: [(&str, &str); 3] = [
     ("fish", "share/fish/vendor_completions.d/millgrid.fish"),
     ("zsh", "share/zsh/vendor-completions/_millgrid"),
 ];
+
+/// The options of `cargo xtask package` and `cargo xtask wheel`.
+#[derive(clap::Args)]
+pub struct Options {
+    /// The directory to write to
+    #[arg(long, value_name = "DIR", default_value = "dist")]
+    into: PathBuf,
+}
+
+impl Options {
+    /// Creates the output directory, and returns its absolute path.
+    pub fn create_directory(&self) -> anyhow::Result<PathBuf> {
+        fs::create_dir_all(&self.into).with_context(|| format!("can't create {}", self.into.display()))?;
+        Ok(env::current_dir()?.join(&self.into))
+    }
+}
 
 /// The release that [`make`] has written.
 pub struct Release {
@@ -41,11 +57,25 @@ pub struct Release {
 }
 
 /// Builds the programs and packs them.
-pub fn run(workspace: &Workspace, interrupt: &Interrupt, into: &Path) -> anyhow::Result<ExitCode> {
+pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> anyhow::Result<ExitCode> {
+    ensure!(cfg!(target_os = "linux"), "`package` needs Linux; `cargo xtask wheel --target` packs the same programs");
+    ensure!(on_path("readelf").is_some(), "`package` needs `readelf`; install binutils");
+    let into = options.create_directory()?;
     workspace.build(programs(), interrupt)?;
-    let release = make(workspace, interrupt, &env::current_dir()?.join(into), true)?;
-    [&release.name].into_iter().chain(&release.files).for_each(|file| println!("{}", into.join(file).display()));
+    if workspace.architecture() != Target::HOST {
+        for_host(workspace).build(["millgrid"], interrupt)?;
+    }
+    let release = make(workspace, interrupt, &into, true)?;
+    [&release.name]
+        .into_iter()
+        .chain(&release.files)
+        .for_each(|file| println!("{}", options.into.join(file).display()));
     check_portable(&release).map(|()| ExitCode::SUCCESS)
+}
+
+/// The same build for this machine's architecture, whose `millgrid` can run to write the completions and man pages.
+fn for_host(workspace: &Workspace) -> Workspace {
+    Workspace { cross: workspace.cross.and(Some(Target::HOST)), ..workspace.clone() }
 }
 
 /// Fails if the programs need a newer glibc than the machine image has.
@@ -53,7 +83,8 @@ pub fn check_portable(&Release { glibc_minor, .. }: &Release) -> anyhow::Result<
     ensure!(
         glibc_minor <= PORTABLE_GLIBC_MINOR,
         "these programs need glibc 2.{glibc_minor}, and Amazon Linux 2023 has 2.{PORTABLE_GLIBC_MINOR}; build a portable \
-         release on Debian 12 or Ubuntu 22.04"
+         release with `--target {}`",
+        Target::HOST.name()
     );
     Ok(())
 }
@@ -65,7 +96,8 @@ pub fn programs() -> impl Iterator<Item = &'static str> {
 
 /// Packs programs that are built already. `into` is an absolute path; a release of the same name in it is replaced.
 pub fn make(workspace: &Workspace, interrupt: &Interrupt, into: &Path, with_bill: bool) -> anyhow::Result<Release> {
-    let name = format!("millgrid-{VERSION}-{ARCHITECTURE}");
+    let architecture = workspace.architecture().name();
+    let name = format!("millgrid-{VERSION}-{architecture}");
     let prefix = into.join(&name);
     if prefix.exists() {
         fs::remove_dir_all(&prefix).with_context(|| format!("can't replace {}", prefix.display()))?;
@@ -78,7 +110,8 @@ pub fn make(workspace: &Workspace, interrupt: &Interrupt, into: &Path, with_bill
     call("chmod", &["-R", "u=rwX,go=rX", &name])?;
     let mut versions = Command::new("readelf");
     versions.arg("--version-info").args(programs()).current_dir(prefix.join("bin"));
-    let glibc_minor = newest_glibc(&process::output(&mut versions, interrupt)?)?;
+    let versions = process::output(&mut versions, interrupt)?;
+    let glibc_minor = newest_glibc(&versions)?;
 
     let (tarball, bill) = (format!("{name}.tar.gz"), format!("{name}.cdx.json"));
     call("tar", &["--sort=name", "--owner=0", "--group=0", "--numeric-owner", "-czf", &tarball, &name])?;
@@ -88,8 +121,8 @@ pub fn make(workspace: &Workspace, interrupt: &Interrupt, into: &Path, with_bill
         files.push(bill);
     }
     if on_path("dpkg-deb").is_some() {
-        let (folder, package) = (tempfile::tempdir_in(into)?, format!("millgrid_{VERSION}_{ARCHITECTURE}.deb"));
-        fs::write(place(folder.path(), "DEBIAN/control")?, control(glibc_minor))?;
+        let (folder, package) = (tempfile::tempdir_in(into)?, format!("millgrid_{VERSION}_{architecture}.deb"));
+        fs::write(place(folder.path(), "DEBIAN/control")?, control(architecture, glibc_minor, &versions))?;
         let root = folder.path().to_str().context("the name of the folder isn't UTF-8")?;
         call("cp", &["-a", &name, &format!("{root}/usr")])?;
         call("chmod", &["-R", "u=rwX,go=rX", root])?;
@@ -98,8 +131,7 @@ pub fn make(workspace: &Workspace, interrupt: &Interrupt, into: &Path, with_bill
     } else {
         eprintln!("note: no Debian package is made, since `dpkg-deb` isn't installed");
     }
-    let names: Vec<&str> = files.iter().map(String::as_str).collect();
-    fs::write(into.join("SHA256SUMS"), call("sha256sum", &names)?)?;
+    checksums::write(into, interrupt)?;
     Ok(Release { name, files, glibc_minor })
 }
 
@@ -111,7 +143,7 @@ fn lay_out(workspace: &Workspace, interrupt: &Interrupt, prefix: &Path) -> anyho
     for (from, to) in programs.chain(texts).chain([licenses]) {
         fs::copy(&from, place(prefix, &to)?).with_context(|| format!("can't copy {}", from.display()))?;
     }
-    let millgrid = || Command::new(prefix.join("bin/millgrid"));
+    let millgrid = || Command::new(for_host(workspace).program("millgrid"));
     for (shell, file) in COMPLETIONS {
         fs::write(place(prefix, file)?, process::output(millgrid().args(["completions", shell]), interrupt)?)?;
     }
@@ -135,10 +167,12 @@ fn newest_glibc(listing: &str) -> anyhow::Result<u32> {
     }
 }
 
-fn control(glibc_minor: u32) -> String {
+fn control(architecture: &str, glibc_minor: u32, symbol_versions: &str) -> String {
+    // Zig links its own unwinder into the programs.
+    let libgcc = if symbol_versions.contains("libgcc_s.so") { ", libgcc-s1" } else { "" };
     format!(
-        "Package: millgrid\nVersion: {VERSION}\nArchitecture: {ARCHITECTURE}\nMaintainer: The Millgrid authors\n\
-         Section: science\nPriority: optional\nDepends: libc6 (>= 2.{glibc_minor}), libgcc-s1, ca-certificates\n\
+        "Package: millgrid\nVersion: {VERSION}\nArchitecture: {architecture}\nMaintainer: The Millgrid authors\n\
+         Section: science\nPriority: optional\nDepends: libc6 (>= 2.{glibc_minor}){libgcc}, ca-certificates\n\
          Description: replicated batch grid\n The command line, the coordinator, the worker, and their helper for EC2.\n"
     )
 }

@@ -23,6 +23,7 @@ mod steps;
 mod tally;
 mod ui;
 mod units;
+mod workflows;
 
 use std::{process::ExitCode, time::Duration};
 

@@ -6,17 +6,24 @@ use std::{
     process::{Command, Stdio},
 };
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 
-use crate::process::{self, Interrupt};
+use crate::{
+    cross::{self, Target},
+    process::{self, Interrupt},
+};
 
 /// The programs that make up the product.
 pub const BINARIES: [&str; 3] = ["millgrid", "millgrid-coordinator", "millgrid-worker"];
 
 const CLIPPY: &str = "clippy-driver";
 
+/// The oldest macOS on which the client starts. `python/programs/add_programs.py` tags the wheel with it.
+const MACOS: &str = "11.0";
+
 /// The repository this program was built from.
+#[derive(Clone)]
 pub struct Workspace {
     /// The folder of the root `Cargo.toml`.
     pub root: PathBuf,
@@ -26,6 +33,8 @@ pub struct Workspace {
     pub packages: Vec<Package>,
     /// The profile in which programs are built and looked up.
     pub profile: Profile,
+    /// The `--target` for which programs are built and looked up; `None` for this system.
+    pub cross: Option<Target>,
     /// Whether clippy compiles the members, so that a build also lints them; see `docs/design/builds.md`.
     pub is_linted: bool,
     /// Whether `CI=true` is set, under which a skipped check fails.
@@ -81,7 +90,7 @@ impl Workspace {
         let manifest = env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from);
         let manifest = manifest.unwrap_or_else(|| PathBuf::from(env!("CARGO_MANIFEST_DIR")));
         let root = manifest.parent().context("xtask has no folder above it")?.to_owned();
-        let output = cargo_in(&root)
+        let output = cargo_in(&root, &cargo_program())
             .args(["metadata", "--no-deps", "--locked", "--format-version", "1"])
             .stdin(Stdio::null())
             .stderr(Stdio::inherit())
@@ -95,14 +104,28 @@ impl Workspace {
         let packages = metadata["packages"].as_array().map(Vec::as_slice).unwrap_or_default();
         let has_clippy = || Command::new(CLIPPY).arg("--version").output().is_ok_and(|output| output.status.success());
         let (is_linted, is_ci) = (profile == Profile::Dev && has_clippy(), env::var("CI").is_ok_and(|ci| ci == "true"));
-        Ok(Self { root, target, packages: packages.iter().map(package).collect(), profile, is_linted, is_ci })
+        Ok(Self {
+            root,
+            target,
+            packages: packages.iter().map(package).collect(),
+            profile,
+            cross: None,
+            is_linted,
+            is_ci,
+        })
     }
 
     /// Cargo at the root, without what an outer cargo put into the environment: build scripts that watch those
     /// variables would run again.
     pub fn cargo<const N: usize>(&self, arguments: [&str; N]) -> Command {
-        let mut command = cargo_in(&self.root);
+        let mut command = self.cargo_at(&cargo_program());
         command.args(arguments);
+        command
+    }
+
+    /// Like [`Self::cargo`], for a program that takes cargo's place.
+    pub fn cargo_at(&self, program: &Path) -> Command {
+        let mut command = cargo_in(&self.root, program);
         if self.is_linted {
             command.env("RUSTC_WORKSPACE_WRAPPER", CLIPPY);
         }
@@ -129,9 +152,24 @@ impl Workspace {
         self.target.join("xtask").join(name)
     }
 
+    /// The architecture of the built programs.
+    pub fn architecture(&self) -> Target {
+        self.cross.unwrap_or(Target::HOST)
+    }
+
+    /// Whether programs are built for macOS rather than Linux.
+    pub fn is_for_macos(&self) -> bool {
+        cfg!(target_os = "macos") && self.cross.is_none()
+    }
+
+    /// Whether a program exists for the system that is built for. macOS has only the client.
+    pub fn can_build(&self, program: &str) -> bool {
+        program == "millgrid" || !self.is_for_macos()
+    }
+
     /// The directory of the built programs.
     pub fn programs(&self) -> PathBuf {
-        self.target.join(match self.profile {
+        self.target.join(self.cross.map(Target::triple).unwrap_or_default()).join(match self.profile {
             Profile::Dev => "debug",
             Profile::Release => "release",
         })
@@ -155,20 +193,40 @@ impl Workspace {
 
     /// Builds the programs of these names.
     pub fn build<'a>(&self, programs: impl IntoIterator<Item = &'a str>, interrupt: &Interrupt) -> anyhow::Result<()> {
-        // Programs selected by name have the features of the whole workspace, as in `test`. With other features, what
-        // they share with the rest would be compiled twice.
-        let mut build = self.cargo(["build", "--locked", "--workspace"]);
-        build.args((self.profile == Profile::Release).then_some("--release"));
-        build.args(programs.into_iter().flat_map(|name| ["--bin", name]));
-        if !process::run_cargo(&mut build, interrupt)? {
-            bail!("the build failed");
+        let mut build = self.cargo_build(interrupt)?;
+        for name in programs {
+            ensure!(self.can_build(name), "`{name}` needs Linux; on macOS, only `install` and `wheel` build programs");
+            build.args(["--bin", name]);
         }
+        ensure!(process::run_cargo(&mut build, interrupt)?, "the build failed");
         Ok(())
+    }
+
+    /// The command that builds in this profile and for this target. The caller selects the programs.
+    pub fn cargo_build(&self, interrupt: &Interrupt) -> anyhow::Result<Command> {
+        let mut build = self.cargo(["build"]);
+        if let Some(target) = self.cross {
+            build = cross::zig_cargo(self, interrupt)?;
+            build.args(["zigbuild", "--target", &format!("{}.{}", target.triple(), cross::GLIBC)]);
+        }
+        if self.is_for_macos() {
+            build.args(["--package", "millgrid"]).env("MACOSX_DEPLOYMENT_TARGET", MACOS);
+        } else {
+            // Programs selected by name have the features of the whole workspace, as in `test`. With other features,
+            // what they share with the rest would be compiled twice.
+            build.arg("--workspace");
+        }
+        build.arg("--locked").args((self.profile == Profile::Release).then_some("--release"));
+        Ok(build)
     }
 }
 
-fn cargo_in(root: &Path) -> Command {
-    let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+fn cargo_program() -> PathBuf {
+    env::var_os("CARGO").unwrap_or_else(|| "cargo".into()).into()
+}
+
+fn cargo_in(root: &Path, program: &Path) -> Command {
+    let mut command = Command::new(program);
     command.current_dir(root);
     let ours = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "CARGO_CRATE_", "CARGO_PRIMARY_", "OUT_DIR"];
     for (name, _) in env::vars_os() {

@@ -49,6 +49,7 @@ pub fn of_materials(workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Res
 
     let mut cyclonedx = Command::new(program);
     cyclonedx.args(["cyclonedx", "--format", "json", "--spec-version", "1.5", "--no-build-deps"]);
+    cyclonedx.args(["--target", &workspace.architecture().triple()]);
     process::output(cyclonedx.current_dir(&folder), interrupt)?;
     let bill =
         fs::read_to_string(folder.path().join("millgrid-release.cdx.json")).context("cargo-cyclonedx wrote no file")?;
@@ -73,8 +74,16 @@ pub fn of_materials(workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Res
 
 /// The crates that the programs are compiled from, each as `NAME vVERSION`. A release has the whole workspace's features.
 fn compiled_crates(workspace: &Workspace) -> anyhow::Result<BTreeSet<String>> {
-    let trees =
-        workspace.output(&["tree", "--locked", "--workspace", "--edges=normal", "--prefix=none", "--no-dedupe"])?;
+    let target = format!("--target={}", workspace.architecture().triple());
+    let trees = workspace.output(&[
+        "tree",
+        "--locked",
+        "--workspace",
+        "--edges=normal",
+        "--prefix=none",
+        "--no-dedupe",
+        &target,
+    ])?;
     let is_program = |tree: &&str| PACKAGES.iter().any(|(name, _)| tree.starts_with(&format!("{name} v")));
     let lines = trees.split("\n\n").filter(is_program).flat_map(str::lines);
     Ok(lines.filter_map(|line| line.split(" (").next()).map(str::to_owned).collect())

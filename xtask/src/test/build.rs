@@ -25,7 +25,7 @@ pub struct Build {
 }
 
 /// A compiled program of tests.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TestProgram {
     /// The directory of its crate.
     pub directory: PathBuf,

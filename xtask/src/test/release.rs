@@ -1,8 +1,11 @@
 //! Packs a release from the programs of the `dev` profile, and unpacks it as its users would.
 
-use std::{fs, process::Command};
+mod installs;
+mod platforms;
 
-use anyhow::ensure;
+use std::{fs, path::PathBuf, process::Command};
+
+use anyhow::{Context, ensure};
 
 use super::{StepContext, Tally};
 use crate::{package, process};
@@ -10,14 +13,52 @@ use crate::{package, process};
 /// The glibc of Ubuntu 22.04 and Debian 12. Programs that are built there must run on Amazon Linux 2023.
 const PORTABLE_BUILDERS: [&str; 2] = ["glibc 2.35", "glibc 2.36"];
 
+type Case = fn(&StepContext) -> anyhow::Result<Tally>;
+
+/// The cases of `soak`, the cheapest first.
+const SOAK: [(&str, Case); 5] = [
+    ("release-wheels", installs::wheels),
+    ("release-sbom", |surroundings| check(surroundings, true)),
+    ("release-macos", platforms::macos),
+    ("release-arm64", platforms::arm64),
+    ("release-git", installs::git),
+];
+
 /// Checks a release without its bill of materials, whose tool takes minutes to compile.
 pub fn run(surroundings: &StepContext) -> anyhow::Result<Tally> {
     check(surroundings, false)
 }
 
-/// Checks a whole release.
+/// Checks a whole release, the ways to install it, and the other platforms.
 pub fn soak(surroundings: &StepContext) -> anyhow::Result<Tally> {
-    if surroundings.selects("release") { check(surroundings, true) } else { Ok(Tally::EMPTY) }
+    let mut tally = Tally::EMPTY;
+    for (name, case) in SOAK.into_iter().filter(|(name, _)| surroundings.selects(name)) {
+        surroundings.interrupt.check()?;
+        surroundings.say(name);
+        tally += case(surroundings).unwrap_or_else(|error| {
+            surroundings.say(format!("`{name}` failed: {error:#}"));
+            Tally::FAILED
+        });
+    }
+    Ok(tally)
+}
+
+/// Runs a build in a target directory of this name, which it returns, so that the other steps' programs stay as they are.
+fn build_apart(surroundings: &StepContext, cargo: &mut Command, name: &str) -> anyhow::Result<PathBuf> {
+    let StepContext { workspace, interrupt, .. } = surroundings;
+    let manifest: toml::Table = fs::read_to_string(workspace.root.join("Cargo.toml"))?.parse()?;
+    // Level 1 is for tests with thousands of tasks. These builds run a few, so it would cost more time than it saves.
+    for (package, settings) in
+        manifest["profile"]["dev"]["package"].as_table().context("the profile has no packages")?
+    {
+        if settings.get("opt-level") == Some(&1.into()) {
+            cargo.args(["--config", &format!("profile.dev.package.{package:?}.opt-level=0")]);
+        }
+    }
+    let directory = workspace.cache(name);
+    cargo.env("CARGO_TARGET_DIR", &directory).env("CARGO_INCREMENTAL", "0").env_remove("RUSTC_WORKSPACE_WRAPPER");
+    ensure!(process::run_cargo_with_lines(cargo.arg("--keep-going"), interrupt)?, "the build failed");
+    Ok(directory)
 }
 
 /// One check each for the sums, the bill of materials and glibc, and one for each archive: its programs run, and it has their manual.

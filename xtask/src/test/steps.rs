@@ -2,7 +2,7 @@
 
 use super::{
     StepContext, Tally, batch, cgroup2, compat, deny, docs, e2e, infrastructure, kubernetes, lints, python, release,
-    ruff, simulation, ui, units,
+    ruff, simulation, ui, units, workflows,
 };
 
 /// A step.
@@ -49,6 +49,7 @@ pub const STEPS: &[Step] = &[
     checks("fmt", Lane::Sources, lints::fmt),
     checks("ruff", Lane::Sources, ruff::run),
     checks("deny", Lane::Sources, deny::run),
+    checks("workflows", Lane::Sources, workflows::run),
     checks("python-types", Lane::Sources, python::types),
     checks("ui-sources", Lane::Sources, ui::check_sources),
     checks("clippy", Lane::Foreground, lints::clippy),
@@ -94,8 +95,8 @@ pub const SOAK: &[Step] = &[
     tests("batch", Lane::Foreground, batch::soak),
     tests("infrastructure", Lane::Foreground, infrastructure::soak).needs(infrastructure::PACKAGES),
     tests("kubernetes", Lane::Foreground, kubernetes::soak).needs(&[IP, PODMAN, RUNC]),
+    tests("release", Lane::Foreground, release::soak).needs(&[IP]),
     tests("simulation", Lane::Background, simulation::soak),
-    tests("release", Lane::Background, release::soak),
     tests("doc", Lane::Background, lints::doc),
 ];
 
