@@ -1,0 +1,31 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  xtask:
+    strategy:
+      fail-fast: false
+      matrix:
+        # A job for each step of soak, since a runner's time and disk are limited.
+        command:
+          - soak --only e2e
+          - soak --only python
+          - soak --only batch
+          - soak --only infrastructure
+          - soak --only kubernetes
+          - soak --only release
+          - soak --only simulation
+          - soak --only doc
+          - prove --target amd64
+          - upgrade-test 6f1baf8a
+          - upgrade-test 1d01e218
+    uses: ./.github/workflows/run.yml
+    with:
+      commands: cargo xtask ${{ matrix.command }}
