@@ -17,6 +17,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
 import millgrid
+from features import Version8, Version9
 from grid import TIMEOUT, CheckError, Grid, expect, until
 
 COORDINATORS = ["c1", "c2", "c3"]
@@ -35,6 +36,7 @@ class Upgrade:
         self.new = new
         self.ledger = grid.shared / "ledger"
         self.gate = grid.shared / "gate"
+        self.is_second_run = f"test $(grep -cxF {{job}}.0 {self.ledger}) = 2"
         #: The runs that must be in the ledger at the end, as `JOB.INDEX`. Attempt numbers would not do, because a
         #: worker may return an attempt without starting it.
         self.attempts: list[str] = []
@@ -45,10 +47,12 @@ class Upgrade:
         self.ledger.touch()
         self.ledger.chmod(0o666)
 
-    def submit(self, script: str, output: list[str], *options: str, tasks: int = 1, attempts: int = 1) -> int:
+    def submit(
+        self, script: str, output: list[str], *options: str, cpus: float = 0.25, tasks: int = 1, attempts: int = 1
+    ) -> int:
         """Submits a shell command that must succeed with this output, in exactly `attempts` attempts per task."""
         recorded = f"echo {{job}}.{{index}} >> {self.ledger}; {script}"
-        job = self.grid.submit("--cpus", "0.25", *options, "--", "sh", "-c", recorded)
+        job = self.grid.submit("--cpus", str(cpus), *options, "--", "sh", "-c", recorded)
         self.attempts += [f"{job}.{index}" for index in range(tasks)] * attempts
         self.outputs[job] = output
         return job
@@ -66,6 +70,9 @@ class Upgrade:
         client = millgrid.Client(store="s3://dev/python/")
         step("filling the grid")
         self.fill()
+        rules = self.rules()
+        version_8 = Version8(self) if rules >= 8 else None
+        version_9 = Version9(self) if rules < 9 else None
         grid.run("queue", "create", "later")
         grid.run("queue", "pause", "later")
         later = millgrid.remote(queue="later", constraints=[ON_PLAIN])(triple)
@@ -76,22 +83,28 @@ class Upgrade:
 
         leader = until("there is a leader", grid.leader)
         for name in sorted(COORDINATORS, key=lambda name: name == leader):
+            if version_9:
+                version_9.check_refused()
             step(f"upgrading {name}")
             grid.stop(name)
             grid.start(name, self.new)
             until("all coordinators have the same digest", self.replicas_agree)
-        until("the rules are raised", lambda: grid.json("cluster", "history")["rules_version"] >= 9)
+        until("the rules are raised", lambda: self.rules() >= 9)
 
         step("using the old workers with the new coordinators")
         self.release(self.held_for_old_workers)
         self.check_new_job()
         piped = self.pipe_input()
+        if version_9:
+            version_9.start()
 
-        for name in WORKERS:
+        for name in grid.workers:
             step(f"upgrading the worker {name}")
             grid.stop(name)
             grid.start(name, self.new)
             self.wait_for_new_agent(name)
+        if version_8:
+            version_8.evict()
         for job in self.running:
             expect(f"the state of job {job}", grid.json("show", str(job))["state"], "running")
         self.gate.touch()
@@ -112,6 +125,15 @@ class Upgrade:
             expect("new calls", list(executor.map(triple, range(4), timeout=TIMEOUT)), [0, 3, 6, 9])
         expect("a Python job", "".join(client.submit(["echo", "hello"]).wait(TIMEOUT).logs()), "hello\n")
 
+        if version_8:
+            version_8.check_schedule()
+        if version_9:
+            version_9.check()
+        self.check_all()
+
+    def check_all(self) -> None:
+        """Checks every job, the ledger and the replicas."""
+        grid = self.grid
         step(f"checking {len(self.outputs)} jobs")
         for job in self.outputs:
             self.check(job)
@@ -152,14 +174,13 @@ class Upgrade:
 
     def hold(self, braces: list[str]) -> list[int]:
         """Submits held jobs of several kinds."""
-        is_second_run = f"test $(grep -cxF {{job}}.0 {self.ledger}) = 2"
         held = [
             self.grid.submit("--hold", "--", *BRACES),
             self.submit("echo {index}", ["0", "1", "2"], "--hold", "--array", "0-2", tasks=3),
             self.submit("echo {line}", ["a", "b"], "--hold", "--each-line", "rows.txt", tasks=2),
             self.submit("cat in", ["made"], "--hold", "--in", f"job:{self.producer}/made.txt:in"),
             self.submit("cat in", ["made"], "--hold", "--in", "s3://dev/made/made.txt:in"),
-            self.submit(f"{is_second_run} && echo again", ["again"], "--hold", "--retries", "1", attempts=2),
+            self.submit(f"{self.is_second_run} && echo again", ["again"], "--hold", "--retries", "1", attempts=2),
         ]
         self.outputs[held[0]] = braces
         return held
@@ -194,6 +215,10 @@ class Upgrade:
             until("`explain` names the old workers", lambda: "upgrade the workers" in grid.run("explain", job))
         return piped
 
+    def rules(self) -> int:
+        """The grid's rules version."""
+        return int(self.grid.json("cluster", "history")["rules_version"])
+
     def replicas_agree(self) -> bool:
         """Whether all coordinators report a digest. Two different digests for one index are fatal."""
         members = self.grid.json("cluster", "status", "--timeout", "5s", programs=self.new)["members"]
@@ -212,7 +237,7 @@ class Upgrade:
     def keepers_are_new(self) -> bool:
         """Whether each worker's keeper runs the new program. An upgrade in place leaves the guardian as it is."""
         program = self.new / "millgrid-worker"
-        return all(any(runs(pid, program) for pid in self.grid.keepers(name)) for name in WORKERS)
+        return all(any(runs(pid, program) for pid in self.grid.keepers(name)) for name in self.grid.workers)
 
 
 def runs(pid: int, program: Path) -> bool:
