@@ -8,11 +8,10 @@ import subprocess
 
 import pytest
 from emulator import offerings, provider
-from emulator.hardware import PROGRAMS
 from programs import environment, needs_programs
+from releases import tarball
 
 pytestmark = needs_programs
-X86_64, ARM64 = 62, 183
 #: It has the fewest instance types.
 OSAKA = "ap-northeast-3"
 
@@ -24,17 +23,16 @@ def plan(tmp_path_factory):
     if not terraform or provider.program() is None:
         pytest.skip("terraform or its AWS provider isn't installed")
     wrapper = f'[ "$1" != init ] || unset TF_REATTACH_PROVIDERS\nexec "{terraform}" "$@"'
-    for directory in ["bin", "release"]:
-        (home / directory).mkdir()
+    (home / "bin").mkdir()
+    for architecture in ["amd64", "arm64"]:
+        tarball(home / "release", architecture)
     for name, script in [("session-manager-plugin", ""), ("terraform", wrapper)]:
         (home / "bin" / name).write_text(f"#!/bin/sh\n{script}\n")
         (home / "bin" / name).chmod(0o755)
 
     with provider.running(provider.install(home) | provider.ON_LOOPBACK) as variables:
 
-        def run(region, *options, machine=X86_64):
-            for name in PROGRAMS:
-                (home / "release" / name).write_bytes(b"\x7fELF\2\1\1" + bytes(11) + bytes([machine]) + bytes(45))
+        def run(region, *options):
             command = [*f"millgrid -o json aws up lab --plan --programs release --region {region}".split(), *options]
             env = environment(home, variables | {"NO_PROXY": "*"})
             ended = subprocess.run(command, cwd=home, env=env, capture_output=True, text=True, timeout=600)
@@ -76,8 +74,9 @@ def test_a_standard_grid_with_gpus_can_be_planned_in_every_default_region(aws, p
 
 
 @pytest.mark.soak
-def test_an_arm64_release_gets_graviton_pools(aws, plan):
-    planned, _ = plan("us-east-1", machine=ARM64)
+def test_an_arm64_grid_gets_graviton_machines_and_can_have_an_x86_pool(aws, plan):
+    planned, _ = plan("us-east-1", "--architecture=arm64", "--pool=default", "--pool=x86=m7i.large:0..1")
+    assert "t4g.medium" in planned["idle_costs"][0]["item"] and "x86" in planned["pools"]
     assert "m7g.large" in planned["pools"]["cpu2"]["instance_types"]
     assert_offered_from_2_to_96_vcpus(planned)
 
