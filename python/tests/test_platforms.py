@@ -23,3 +23,4 @@ def test_workers_get_what_only_linux_needs_and_not_what_only_macos_has(
     env = millgrid.Env.current()
     assert "tensors==1.0" in env.pinned and "pyobjc_core==1.0" not in env.pinned
     assert set(env.requirements) & {cuda, *others} == {cuda}
+    assert cuda not in millgrid.Env.current(exclude=["cuda_part"]).requirements

@@ -60,7 +60,10 @@ class Env:
         from . import _beside
 
         known = installed()
-        all_names = set(known)
+        exclude = list(exclude)
+        skipped = {*known, *map(normal, exclude)}
+        is_linux = platform.system() == "Linux"
+        absent = set() if is_linux else set(_platforms.conditional_requirements(known).values())
         own = _beside.modules({_top_level(name) for one in known.values() for name in one.files})
         for name in exclude:
             if normal(name) in NEEDED:
@@ -68,11 +71,12 @@ class Env:
             files = [file for file in own if _top_level(file) == name]
             for file in files:
                 del own[file]
-            if known.pop(normal(name), None) is None and not files:
+            if known.pop(normal(name), None) is None and not files and normal(name) not in absent:
                 raise refuse("exclude", f"there is no package `{name}` here")
-        if platform.system() != "Linux":
+        if not is_linux:
             known = {name: one for name, one in known.items() if not _platforms.MACOS_ONLY.fullmatch(name)}
-            extra = [*_platforms.other_platforms_need(known, skipped=all_names), *extra]
+            needed = _platforms.conditional_requirements(known)
+            extra = [*sorted(line for line, name in needed.items() if name not in skipped), *extra]
         local = {one.name: one for one in known.values() if not one.requirement}
         return cls(
             pinned=tuple(one.requirement for one in known.values() if one.requirement),

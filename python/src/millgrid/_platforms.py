@@ -3,25 +3,25 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from importlib.metadata import requires
 
 from ._installed import normal
 
 #: Common packages that can't be installed on Linux.
-MACOS_ONLY = re.compile(r"pyobjc(-.*)?|appscript|(tensorflow|jax|mlx)-metal")
+MACOS_ONLY = re.compile(r"pyobjc(-.*)?|appscript|tensorflow-macos|(tensorflow|jax|mlx)-metal")
 _NAME = re.compile(r"[\w.-]+")
 _PLATFORM_MARKER = re.compile(r"\b(sys_platform|platform_system|platform_machine|os_name)\b")
 
 
-def other_platforms_need(names: Iterable[str], skipped: Collection[str]) -> list[str]:
+def conditional_requirements(names: Iterable[str]) -> dict[str, str]:
     """What these installed packages require only on some platforms, such as PyTorch's CUDA libraries on Linux.
 
-    Each line keeps its marker, which the worker's installer evaluates. `skipped` are normalized names to leave out.
+    Maps each requirement to its package's normalized name. It keeps its marker, which the worker's installer evaluates.
     """
-    lines = set()
+    lines: dict[str, str] = {}
     for line in (line for name in names for line in requires(name) or ()):
         needed, marker = _NAME.match(line), line.partition(";")[2]
-        if needed and normal(needed[0]) not in skipped and _PLATFORM_MARKER.search(marker) and "extra" not in marker:
-            lines.add(line)
-    return sorted(lines)
+        if needed and _PLATFORM_MARKER.search(marker) and "extra" not in marker:
+            lines[line] = normal(needed[0])
+    return lines
