@@ -20,6 +20,8 @@ use super::{
 
 /// A coordinator on this machine that takes longer than this is asked again.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The bootstrap waits for the disk and S3, and isn't repeated.
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The first rules version under which a job does all that the manual says, such as publishing directories.
 const REQUIRED_RULES: u32 = 8;
@@ -69,7 +71,7 @@ impl Members {
     }
 
     /// Tells each member who the members are. A member that was told before keeps its list.
-    pub async fn bootstrap(&mut self, members: Vec<Member>) -> Result<(), DevError> {
+    pub async fn bootstrap(&self, members: Vec<Member>) -> Result<(), DevError> {
         if members.iter().all(|member| !member.cluster_id.is_empty()) {
             return Ok(());
         }
@@ -83,7 +85,8 @@ impl Members {
             None => random_hex(16)?,
         };
         let request = BootstrapRequest { cluster_id, members, single: false };
-        let calls = self.connected().await.into_iter().map(|(name, channel)| {
+        let calls = self.endpoints.iter().cloned().map(|(name, endpoint)| {
+            let channel = endpoint.connect_timeout(BOOTSTRAP_TIMEOUT).timeout(BOOTSTRAP_TIMEOUT).connect_lazy();
             let request = request.clone();
             async move {
                 let answer = ClusterServiceClient::new(channel).bootstrap(request).await;
