@@ -23,6 +23,7 @@ const MAX_PROGRAM_BYTES: usize = 2 << 30;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const HINT: &str = "pass a Linux release of Millgrid (its tarball, wheel, directory or URL) as `--programs`";
+const BUILD_HINT: &str = "on Linux, `cargo xtask package --target amd64` or `--target arm64` builds one";
 
 /// The bytes of programs, by name.
 type Contents = BTreeMap<&'static str, Vec<u8>>;
@@ -61,7 +62,7 @@ fn check(file: &Location, content: &[u8]) -> Result<Architecture, Failure> {
     let (machine, glibc_minor) = inspect(content).map_err(|_| unusable(file, "is not a Linux program"))?;
     if glibc_minor > GLIBC_MINOR {
         let problem = format!("needs glibc 2.{glibc_minor}, but Amazon Linux 2023 has 2.{GLIBC_MINOR}");
-        return Err(unusable(file, &problem).hint("build a portable release with `cargo xtask package --target`"));
+        return Err(unusable(file, &problem).hint(format!("{HINT}; {BUILD_HINT}")));
     }
     match machine {
         abi::EM_X86_64 => Ok(Architecture::Amd64),

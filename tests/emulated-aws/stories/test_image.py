@@ -24,7 +24,7 @@ SSH = """
 # The step `release` tests `package` itself. Debian's packer has its plugins built in, and no `init`.
 STAND_INS = f"""
 cargo() {{
-  [ "$*" = 'xtask package' ]
+  [ "$*" = 'xtask package --target amd64' ]
   local release=dist/$(millgrid --version | cut -d' ' -f1,2 | tr ' ' -)-amd64
   mkdir -p "$release" && ln -s "$(dirname "$(command -v millgrid)")" "$release/bin"
 }}

@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::{
-    Contents, HINT, MAX_PROGRAM_BYTES, NAMES, Programs, VERSION,
+    BUILD_HINT, Contents, HINT, MAX_PROGRAM_BYTES, NAMES, Programs, VERSION,
     location::Location,
     package::{self, CHECKSUMS},
     unusable,
@@ -56,7 +56,7 @@ pub async fn find(given: &[PathBuf], wanted: &[Architecture], console: Console) 
     }
     let wanted = wanted.iter().map(ToString::to_string).collect::<Vec<_>>().join(" or ");
     Err(Failure::usage("", format!("can't find the Linux programs for {wanted}: {}", problems.join("; ")))
-        .hint(format!("{HINT}, once for each of the grid's architectures; `cargo xtask package --target` builds one")))
+        .hint(format!("{HINT}, once for each of the grid's architectures; {BUILD_HINT}")))
 }
 
 fn locations(given: &[PathBuf]) -> Result<Vec<(Source, Location)>, Failure> {
