@@ -25,6 +25,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - name: Check that the tag matches the version
+        run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: rustup toolchain install 1.95 --profile minimal
       - run: cargo +1.95 xtask wheel
       - name: Try the wheel
@@ -68,8 +70,6 @@ jobs:
       - uses: actions/download-artifact@v5
         with:
           name: output
-      - name: Check that the tag matches the version
-        run: ls "millgrid-${GITHUB_REF_NAME#v}-amd64.tar.gz"
       - run: sha256sum --check SHA256SUMS
       - run: gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --verify-tag --generate-notes ./*
         env:
