@@ -17,25 +17,24 @@ const EXPENSIVE: Duration = Duration::from_millis(2);
 /// An answer has up to 3 MiB.
 const MAX_ANSWERS: usize = 32;
 
-#[derive(PartialEq)]
+/// The conditions under which an answer is reused.
 pub struct Key {
     pub question: Question,
     /// With a version, the answer can't become stale, and is kept until nobody has asked for [`MAX_REUSE_TIME`].
     pub version: Option<JobVersion>,
 }
 
-/// The answers, oldest first, each with the end of its reuse.
+/// The answers, least recently used first, each with the end of its reuse.
 #[derive(Default)]
 pub struct Cache(VecDeque<(Key, Response, Instant)>);
 
 impl Cache {
     pub fn get(&mut self, key: &Key, now: Instant) -> Option<Response> {
         self.0.retain(|(_, _, until)| now < *until);
-        let (_, answer, until) = self.0.iter_mut().find(|(known, _, _)| known == key)?;
-        if key.version.is_some() {
-            *until = now + MAX_REUSE_TIME;
-        }
-        Some(answer.clone())
+        let at = self.0.iter().position(|(known, _, _)| known.question == key.question)?;
+        let (known, answer, until) = self.0.remove(at).filter(|(known, _, _)| known.version == key.version)?;
+        self.0.push_back((known, answer.clone(), if key.version.is_some() { now + MAX_REUSE_TIME } else { until }));
+        Some(answer)
     }
 
     pub fn keep(&mut self, key: Key, answer: &Response, took: Duration, now: Instant) {
@@ -66,9 +65,12 @@ mod tests {
         let (mut cache, now) = (Cache::default(), Instant::now());
         let finished = || Key { question: Question::Usage { job: 1 }, version: Some(JobVersion::default()) };
         cache.keep(finished(), &Response::JobUsage(Default::default()), EXPENSIVE, now);
-        assert_eq!(cache.get(&Key { version: None, ..finished() }, now), None);
         let kept = [20, 40, 60, 90].map(|after_s| cache.get(&finished(), now + Duration::from_secs(after_s)).is_some());
         assert_eq!(kept, [true, true, true, false]);
+
+        let running = || Key { version: None, ..finished() };
+        cache.keep(running(), &Response::JobUsage(Default::default()), EXPENSIVE, now);
+        assert_eq!([cache.get(&finished(), now), cache.get(&running(), now)], [None, None]);
     }
 
     #[test]
