@@ -41,10 +41,12 @@ pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> a
         return Ok(ExitCode::SUCCESS);
     }
     println!("== real processes");
-    tools::apt(&[("ip", "iproute2"), ("flock", "util-linux")], interrupt)?;
+    tools::apt(&[("ip", "iproute2"), ("flock", "util-linux"), ("pg_virtualenv", "postgresql")], interrupt)?;
     let python = Environment::with_package(workspace, "python-proof", &[], interrupt)?.python;
     let seed = options.seed.unwrap_or(SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs());
-    let mut proof = Command::new(workspace.program("proof"));
+    // This script of Debian gives its command a temporary PostgreSQL server.
+    let mut proof = Command::new("pg_virtualenv");
+    proof.env_remove("PGPORT").arg("-t").arg(workspace.program("proof")).arg("--accounting");
     proof.args([format!("--seconds={}", options.minutes * 60), format!("--seed={seed}")]);
     proof.arg("--python").arg(python).arg("--evidence").arg(workspace.target.join("xtask/proof"));
     process::replace(proof)

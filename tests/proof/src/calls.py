@@ -8,7 +8,7 @@ CALLS = 40
 UNAVAILABLE = 5
 
 try:
-    with millgrid.Client() as client, client.executor(cpus=0.5, python=sys.executable) as executor:
+    with millgrid.Client() as client, client.executor(queue="calls", cpus=0.5, python=sys.executable) as executor:
         squares = list(executor.map(lambda number: number * number, range(CALLS), chunksize=10))
 except (millgrid.Unreachable, millgrid.Unavailable, millgrid.TimedOut):
     # The client retries for 30 s, and not at all if no coordinator listens when it starts.

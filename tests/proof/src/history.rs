@@ -87,7 +87,7 @@ impl Client {
                 (5..35, Some(id)) => self.set_priority(id).await,
                 (35..40, Some(id)) if may_cancel => self.cancel(id).await,
                 (0..90, Some(id)) => read(get(&self.grid, id).await),
-                _ => read(find(&self.grid, turn).await.map(|jobs| jobs.first().copied())),
+                _ => read(find(&self.grid, turn).await),
             };
             let return_time = is_answered.then(|| micros(&self.period));
             // A read without an answer shows nothing.
@@ -142,8 +142,11 @@ impl Turn {
 impl History {
     /// Adds a last read of every job, so that a write that was lost later breaks the history too.
     pub async fn read_all(&mut self, grid: &client::Grid, period: &Period) -> anyhow::Result<()> {
+        let (call_time, request) = (micros(period), ListJobsRequest { all: true, ..ListJobsRequest::default() });
+        let all = grid.jobs().list_up_to(request, None).await?;
         for (number, turn) in &mut self.0 {
-            let (call_time, jobs) = (micros(period), find(grid, *number).await?);
+            let labels = labels(*number);
+            let jobs: Vec<Job> = all.iter().filter(|job| job.labels == labels).map(seen).collect();
             // A second job of one turn is a read that the model can't explain.
             for job in jobs.iter().copied().map(Some).chain(jobs.is_empty().then_some(None)) {
                 turn.add(operation(CLIENTS, call_time, Some(micros(period)), Call::Read(job)));
@@ -181,10 +184,10 @@ async fn get(grid: &client::Grid, job_id: u64) -> Result<Option<Job>, Error> {
     }
 }
 
-/// The jobs of a turn.
-async fn find(grid: &client::Grid, turn: u64) -> Result<Vec<Job>, Error> {
+/// The newest job of a turn.
+async fn find(grid: &client::Grid, turn: u64) -> Result<Option<Job>, Error> {
     let request = ListJobsRequest { all: true, labels: labels(turn), ..ListJobsRequest::default() };
-    Ok(grid.jobs().list_up_to(request, None).await?.iter().map(seen).collect())
+    Ok(grid.jobs().list_up_to(request, Some(1)).await?.first().map(seen))
 }
 
 fn read(result: Result<Option<Job>, Error>) -> (Call, bool) {

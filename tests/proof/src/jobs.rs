@@ -2,54 +2,27 @@
 
 use std::{
     fs,
+    os::unix::fs::symlink,
     path::Path,
     process::{Command, Stdio},
     thread,
     time::{Duration, Instant, SystemTime},
 };
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 
 use crate::{
+    deliveries::WEBHOOK,
+    kinds::{self, KINDS, Kind, LABEL},
     period::Period,
     random::Random,
-    site::{CLIENT, RECOVERY, Site},
+    site::{CLIENT, DRAIN, RECOVERY, Site, joined},
 };
 
-/// The label of all jobs that this module submits.
-pub const LABEL: &str = "kind";
-pub const AT_MOST_ONCE: &str = "at-most-once";
-pub const SCHEDULED: &str = "scheduled";
 /// The delay of a delayed job. It is sent as a time of day, so that a repeated submit has the same content.
 const DELAY: Duration = Duration::from_secs(3);
 /// The exit code of `calls.py` when the grid is unavailable.
 const UNAVAILABLE: i32 = 5;
-
-/// A kind of job: its options for `submit`, and the rest of its script. A script fails if it sees anything wrong.
-struct Kind {
-    name: &'static str,
-    options: &'static [&'static str],
-    script: &'static str,
-}
-
-const KINDS: [Kind; 12] = [
-    Kind { name: "single", options: &[], script: "sleep 4" },
-    Kind { name: "array", options: &["--array", "0-7", "--in", "s3://dev/input:in"], script: "grep -qx given in" },
-    Kind { name: "sweep", options: &["--sweep", "n=0..3"], script: "sleep 1; [ {n} = {index} ]" },
-    Kind { name: "shipped", options: &["--ship", "project"], script: "grep -qx shipped file" },
-    Kind { name: "retried", options: &["--retries", "1", "--backoff", "1s..1s"], script: "[ {attempt} != 1 ]" },
-    Kind {
-        name: "checkpointed",
-        options: &["--checkpoint", "saved", "--requeue-exit", "85"],
-        script: "[ -e saved/step ] || (touch saved/step; exit 85)",
-    },
-    Kind { name: "multi-node", options: &["--nodes", "2"], script: "sleep 2; [ $MILLGRID_NODE_RANK = {index} ]" },
-    Kind { name: "preemptible", options: &["--queue", "night", "--cpus", "2"], script: "sleep 5" },
-    Kind { name: "preempting", options: &["--array", "0-2", "--cpus", "2"], script: "sleep 2" },
-    Kind { name: "delayed", options: &[], script: "true" },
-    Kind { name: AT_MOST_ONCE, options: &["--at-most-once"], script: "sleep 3" },
-    Kind { name: "dependent", options: &[], script: "[ -s parent ]" },
-];
 
 /// An acknowledged submit. The name is also its request id.
 pub struct Submitted {
@@ -66,38 +39,106 @@ pub struct Programs {
     pub failed: Vec<String>,
 }
 
-/// Creates the queue, the files and the schedule that the jobs need.
+/// Creates the files, queues, price, budget and schedule that the jobs need.
 pub fn prepare(site: &Site) -> anyhow::Result<()> {
     site.s3.put("input", "given\n");
-    for directory in ["locks", "project"] {
+    for directory in ["due", "locks", "project"] {
         fs::create_dir(site.work.join(directory))?;
     }
     fs::write(site.work.join("project/file"), "shipped\n")?;
-    call(site, &["queue", "create", "night", "--tier", "-1", "--preemptible", "--min-run", "1s"], &[])?;
+    fs::write(site.work.join("secrets/word"), "hidden\n")?;
+    fs::write(site.work.join("child"), job(site, "child", "true").join("\0"))?;
+    symlink(e2e::bare("millgrid").get_program(), site.work.join("millgrid"))?;
+    for command in [
+        "queue create night --tier -1 --preemptible --min-run 1s",
+        "queue create calls",
+        "pool create local --max 0 --cpus 2 --price proof=3600",
+        "budget set proof --queue default --limit 1000000",
+        // Over a minute's worth, so that `repair` retries a job long before it moves.
+        "cluster history --keep-jobs 100",
+        &format!("secret grant {WEBHOOK} ada"),
+    ] {
+        call(site, &command.split(' ').collect::<Vec<_>>(), &[])?;
+    }
     let schedule = ["schedule", "set", "minutely", "--cron", "* * * * *", "--overlap", "allow", "--name", "{slot}"];
-    call(site, &schedule, &job(site, SCHEDULED, "true")).map(drop)
+    call(site, &schedule, &job(site, "scheduled", "true")).map(drop)
 }
 
-/// Submits the kinds in turn throughout the period.
+/// Submits the kinds in turn throughout the period, and each at least once.
 pub fn submit(site: &Site, mut random: Random, period: &Period) -> anyhow::Result<Vec<Submitted>> {
-    let mut submitted: Vec<Submitted> = Vec::new();
-    while period.lasts() || submitted.len() < KINDS.len() {
-        let kind = &KINDS[submitted.len() % KINDS.len()];
-        let name = format!("{}-{}", kind.name, submitted.len());
-        let mut arguments = job(site, kind.name, kind.script);
-        if kind.name == "dependent" {
-            let parent = submitted[submitted.len() + 1 - KINDS.len()].id;
-            arguments.splice(..0, [format!("--after={parent}"), format!("--in=s3://dev/{}:parent", output(parent, 0))]);
+    thread::scope(|scope| {
+        let (mut submitted, mut repairs) = (Vec::new(), Vec::new());
+        while period.lasts() || submitted.len() < KINDS.len() {
+            let kind = &KINDS[submitted.len() % KINDS.len()];
+            let next @ Submitted { id, .. } = period.watch(submit_next(site, kind, &submitted))?;
+            submitted.push(next);
+            if [kinds::COST_LIMITED, kinds::REVISED].contains(&kind.name) {
+                repairs.push(scope.spawn(move || period.watch(repair(site, kind.name, id))));
+            }
+            if period.lasts() {
+                thread::sleep(random.time(200, 1_200));
+            }
         }
-        if kind.name == "delayed" {
-            arguments.insert(0, format!("--at={}", humantime::format_rfc3339_seconds(SystemTime::now() + DELAY)));
+        call(site, &["schedule", "pause", "minutely"], &[])?;
+        repairs.into_iter().try_for_each(joined)?;
+        Ok(submitted)
+    })
+}
+
+/// Submits a job with the name `KIND-ROUND`.
+fn submit_next(site: &Site, kind: &Kind, earlier: &[Submitted]) -> anyhow::Result<Submitted> {
+    let round = earlier.len() / KINDS.len();
+    let latest = |kind| earlier.iter().rfind(|one| one.name.starts_with(kind)).expect("that kind comes earlier").id;
+    let mut arguments = match kind.name {
+        kinds::DEPENDENT => {
+            let parent = latest(kinds::SINGLE);
+            vec![format!("--after={parent}"), format!("--in=s3://dev/{}:parent", output(parent, 0))]
         }
-        let options = [&["submit", "--name", &name, "--request-id", &name], kind.options].concat();
-        submitted.push(Submitted { id: call(site, &options, &arguments)?.trim().parse()?, name });
-        thread::sleep(random.time(200, 2_000));
+        kinds::DELAYED => vec![format!("--at={}", humantime::format_rfc3339_seconds(SystemTime::now() + DELAY))],
+        kinds::REUSING => vec![format!("--after={}", latest(kinds::REUSABLE))],
+        _ => Vec::new(),
+    };
+    arguments.push(format!("--env=ROUND={round}"));
+    arguments.extend(job(site, kind.name, kind.script));
+    let name = format!("{}-{round}", kind.name);
+    let options = [&["submit", "--name", &name, "--request-id", &name], kind.options].concat();
+    Ok(Submitted { id: call(site, &options, &arguments)?.trim().parse()?, name })
+}
+
+/// Retries a job once it has failed, or lifts its cost limit once that has stopped it.
+///
+/// An acknowledged command is never repeated, so the job can't succeed if the grid loses it.
+fn repair(site: &Site, kind: &str, id: u64) -> anyhow::Result<()> {
+    let (id, start) = (id.to_string(), Instant::now());
+    loop {
+        thread::sleep(Duration::from_secs(1));
+        let job: serde_json::Value = serde_json::from_str(&call(site, &["show", &id, "-o", "json"], &[])?)?;
+        match job["state"].as_str() {
+            Some("failed") if kind == kinds::REVISED => {
+                let retry = site.millgrid(&["retry", &id, "--failed", "--env", "FIXED=1"]);
+                if retry.code == 0 {
+                    return Ok(());
+                }
+                eprint!("{}", retry.stderr);
+            }
+            Some("queued") if job["held"] == true => {
+                fs::write(site.work.join("due").join(&id), "")?;
+                return call(site, &["job", "set", &id, "--max-cost", "none"], &[]).map(drop);
+            }
+            Some("succeeded" | "failed") => return Ok(()),
+            _ => {}
+        }
+        ensure!(start.elapsed() < DRAIN, "job {id} ({kind}) is still {}", job["state"]);
     }
-    call(site, &["schedule", "pause", "minutely"], &[])?;
-    Ok(submitted)
+}
+
+/// The submits that were acknowledged to tasks.
+pub fn children(site: &Site) -> anyhow::Result<Vec<Submitted>> {
+    let parse = |line: &str| {
+        let (id, name) = line.split_once(' ').with_context(|| format!("a task has recorded `{line}`"))?;
+        Ok(Submitted { id: id.parse()?, name: name.to_owned() })
+    };
+    fs::read_to_string(site.work.join("children")).context("no task has submitted a job")?.lines().map(parse).collect()
 }
 
 /// Runs the Python program again and again throughout the period.
@@ -127,12 +168,12 @@ pub fn output(job: u64, index: u64) -> String {
 fn job(site: &Site, kind: &str, script: &str) -> Vec<String> {
     let (label, env) = (format!("--label={LABEL}={kind}"), format!("--env=PROOF={}", site.work.display()));
     let script = format!("{}{script}", include_str!("task.sh"));
-    let out = "--out=out=s3://dev/out/{job}/{index}/";
-    [&label, &env, out, "--grace=2s", "--", "sh", "-c", &script].map(str::to_owned).to_vec()
+    let out = if kind == kinds::STORED { "--out=out" } else { "--out=out=s3://dev/out/{job}/{index}/" };
+    [&label, &env, out, "--webhook", WEBHOOK, "--grace=2s", "--", "sh", "-c", &script].map(str::to_owned).to_vec()
 }
 
 /// Repeats a command until it succeeds, and returns its output. It fails while the grid is away, and an upload while S3 is.
-fn call(site: &Site, first: &[&str], rest: &[String]) -> anyhow::Result<String> {
+pub fn call(site: &Site, first: &[&str], rest: &[String]) -> anyhow::Result<String> {
     let arguments: Vec<&str> = first.iter().copied().chain(rest.iter().map(String::as_str)).collect();
     let start = Instant::now();
     loop {

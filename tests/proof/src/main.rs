@@ -1,9 +1,11 @@
 //! The real processes of `cargo xtask prove`: a grid under random faults, with jobs of every kind and racing clients.
 
 mod audit;
+mod deliveries;
 mod faults;
 mod history;
 mod jobs;
+mod kinds;
 mod model;
 mod period;
 mod random;
@@ -21,6 +23,9 @@ use crate::{
     site::{Site, WORKERS, joined},
 };
 
+/// A run of this length must use every feature. In a shorter one, the faults may prevent that.
+const FULL_RUN_SECONDS: u64 = 300;
+
 /// Runs a grid under random faults, and checks that it keeps its guarantees. Needs root
 #[derive(Parser)]
 struct Options {
@@ -33,6 +38,9 @@ struct Options {
     /// A Python that has the package `millgrid`; without it, no functions are called
     #[arg(long)]
     python: Option<PathBuf>,
+    /// Write accounting to the temporary database of `pg_virtualenv`, which must start this program
+    #[arg(long)]
+    accounting: bool,
     /// The directory for the programs' logs, and for a history that isn't linearizable
     #[arg(long)]
     evidence: PathBuf,
@@ -42,7 +50,7 @@ fn main() -> anyhow::Result<()> {
     let options = Options::parse();
     fs::create_dir_all(&options.evidence)?;
     let s3 = Grid::start(e2e::Options { workers: 0, ..e2e::Options::default() });
-    let site = Site::start(&s3)?;
+    let site = Site::start(&s3, options.accounting)?;
     let result = run(&site, &options);
     for name in COORDINATORS.iter().chain(&WORKERS) {
         fs::write(options.evidence.join(format!("{name}.log")), site.cluster().log(name))?;
@@ -52,6 +60,8 @@ fn main() -> anyhow::Result<()> {
 
 fn run(site: &Site, options: &Options) -> anyhow::Result<()> {
     jobs::prepare(site)?;
+    let connect = || anyhow::Ok(client::Grid::connect(site.client_settings(&COORDINATORS)?)?);
+    let budget = site.as_client(async || audit::budget(&connect()?).await)?;
     let (period, seed) = (&Arc::new(Period::start(Duration::from_secs(options.seconds))), options.seed);
     let (history, faults, submitted, calls) = thread::scope(|scope| {
         let faults = scope.spawn(|| period.watch(faults::run(site, Random::new(seed), period)));
@@ -62,9 +72,9 @@ fn run(site: &Site, options: &Options) -> anyhow::Result<()> {
     });
     let (mut history, faults, submitted) = (history?, faults?, submitted?);
     let mut audit = site.as_client(async || {
-        let grid = client::Grid::connect(site.client_settings(&COORDINATORS)?)?;
+        let grid = connect()?;
         history.read_all(&grid, period).await?;
-        audit::run(site, &grid, &submitted).await
+        audit::run(site, &grid, &submitted, &budget).await
     })?;
     faults::recovered(site, None)?;
 
@@ -72,6 +82,10 @@ fn run(site: &Site, options: &Options) -> anyhow::Result<()> {
     println!("faults: {}", counted(faults.iter().map(|(fault, count)| (fault.name(), count))));
     println!("jobs: {}", counted(&audit.jobs_by_kind));
     println!("attempts of {} tasks, by cause of their end: {}", audit.tasks, counted(&audit.attempts));
+    for (feature, count) in &audit.features {
+        println!("{feature}: {count}");
+        audit.failed.extend((*count == 0 && options.seconds >= FULL_RUN_SECONDS).then(|| format!("no {feature}")));
+    }
     if let Some(jobs::Programs { right, gave_up, failed }) = calls {
         audit.failed.extend(failed);
         audit.failed.extend((right == 0).then(|| "no Python program got its results".to_owned()));

@@ -13,12 +13,16 @@ use std::{
 use anyhow::{Context, ensure};
 use e2e::{COORDINATORS, Cluster, CommandLine, Finished, Grid, Network, NetworkMode, S3Relay, Uplink};
 
+use crate::deliveries::Destinations;
+
 pub const WORKERS: [&str; 3] = ["worker-1", "worker-2", "worker-3"];
 /// The clients' host. It always reaches all coordinators, so a deposed leader is still asked.
 pub const CLIENT: &str = "client";
 
 /// The time that the grid gets to recover from a fault. It covers the expiry of a session after a failover.
 pub const RECOVERY: Duration = Duration::from_secs(180);
+/// The time that the backlog of jobs gets.
+pub const DRAIN: Duration = Duration::from_secs(600);
 
 /// Three coordinators, three workers and S3.
 pub struct Site<'s3> {
@@ -29,11 +33,12 @@ pub struct Site<'s3> {
     pub relay: S3Relay,
     /// A development grid, of which only the S3 endpoint is used.
     pub s3: &'s3 Grid,
+    pub destinations: Destinations,
     _uplinks: Vec<Uplink>,
 }
 
 impl<'s3> Site<'s3> {
-    pub fn start(s3: &'s3 Grid) -> anyhow::Result<Self> {
+    pub fn start(s3: &'s3 Grid, has_accounting: bool) -> anyhow::Result<Self> {
         let hosts = [&COORDINATORS[..], &WORKERS, &[CLIENT]].concat();
         let network = Network::of(&hosts).context("network namespaces need root, and `ip` of iproute2")?;
         let relay = S3Relay::start(s3);
@@ -47,15 +52,23 @@ impl<'s3> Site<'s3> {
         cluster.set_all("JOIN", &COORDINATORS.map(|name| cluster.endpoint(name)).join(","));
         cluster.set_all("GRID_PREFIX", "s3://dev/proof/");
         cluster.set_all("S3_ENDPOINT", &relay.url());
+        cluster.set_all("HISTORY_PAUSE", "10s");
+        cluster.set_all("SNAPSHOT_COMMANDS", "1000");
+        let secrets = cluster.work().join("secrets");
+        fs::create_dir(&secrets)?;
+        cluster.set_all("SECRETS_DIR", &secrets.to_string_lossy());
+        let destinations = Destinations::start(&mut cluster, &secrets, has_accounting)?;
         prepare_clocks(&mut cluster)?;
         cluster.start();
         WORKERS[1..].iter().for_each(|name| cluster.prepare_worker(name));
         for name in WORKERS {
             cluster.set(name, "MILLGRID_WORKER_S3_ENDPOINT", relay.url());
             cluster.set(name, "MILLGRID_WORKER_MULTI_NODE", "true");
+            cluster.set(name, "MILLGRID_WORKER_SECRETS_DIR", secrets.to_string_lossy());
+            cluster.set(name, "MILLGRID_WORKER_LABELS", r#"{instance_type="proof"}"#);
             cluster.start_one(name);
         }
-        Ok(Self { work: cluster.work(), cluster: Mutex::new(cluster), relay, s3, _uplinks: uplinks })
+        Ok(Self { work: cluster.work(), cluster: Mutex::new(cluster), relay, s3, destinations, _uplinks: uplinks })
     }
 
     /// The processes and the network. Clients start their commands under this lock, so it must be held only briefly.

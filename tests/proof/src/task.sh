@@ -1,5 +1,6 @@
 # The start of every task's script. It records the attempt in the journal, and whether an earlier one is still alive.
-exec 9>"$PROOF/locks/{job}.{index}"
+attempt="$MILLGRID_JOB_ID $MILLGRID_TASK_INDEX $MILLGRID_ATTEMPT"
+exec 9>"$PROOF/locks/$MILLGRID_JOB_ID.$MILLGRID_TASK_INDEX"
 flock -n 9 && alone=alone || alone=overlaps
-echo "{job} {index} {attempt} $alone" >>"$PROOF/journal"
-echo "{job} {index} {attempt}" >out
+echo "$attempt $alone" >>"$PROOF/journal"
+echo "$attempt" >out
