@@ -2,10 +2,17 @@
 
 use std::path::Path;
 
-use crate::{figure::Figure, figures::Measurement};
+use crate::{
+    figure::Figure,
+    figures::{Measurement, pool_decision},
+};
 
 /// Measures both builds `rounds` times. A figure that the other build lacks is left out.
 pub fn compare(measurement: &Measurement, other: &Path, rounds: u32) -> Vec<Figure> {
+    // This one runs in this process, so it would compare this build with itself.
+    if measurement.bars.iter().any(|bar| bar.name == pool_decision::DECISION.name) {
+        return Vec::new();
+    }
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
     for round in 0..rounds {
         let mut turns = [(None, &mut ours), (Some(other), &mut theirs)];
@@ -21,7 +28,11 @@ pub fn compare(measurement: &Measurement, other: &Path, rounds: u32) -> Vec<Figu
             figures.iter().filter(|figure| figure.name == bar.name).filter_map(|figure| figure.value).collect()
         };
         let (ours, theirs) = (values(&ours), values(&theirs));
-        (!theirs.is_empty()).then(|| bar.no_worse().beside(&ours, &theirs).only_if(ours.len() >= theirs.len()))
+        if theirs.is_empty() {
+            eprintln!("note: `{}` is not compared, because the other build gave no value", bar.name);
+            return None;
+        }
+        Some(bar.no_worse().beside(&ours, &theirs).only_if(ours.len() >= theirs.len()))
     });
     compared.collect()
 }

@@ -11,7 +11,7 @@ mod latency;
 mod memory;
 mod million;
 pub mod peers;
-mod pool_decision;
+pub mod pool_decision;
 mod pool_start;
 mod reads;
 mod scaling;
