@@ -135,7 +135,7 @@ impl World {
             (call_request::Request::CancelJob(request), _) => {
                 self.figures.acknowledged += 1;
                 let now_us = self.now_us;
-                if let Some(facts) = self.known.get_mut(&request.job_id) {
+                if let Some(facts) = self.known.get_mut(&request.job_id).filter(|_| !request.only_unstarted) {
                     facts.cancelled_us.get_or_insert(now_us);
                 }
             }

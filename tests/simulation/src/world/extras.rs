@@ -46,6 +46,9 @@ impl World {
                 let request_id = format!("removal-{client}-{}", operation.number);
                 operation.request = Request::RemoveJob(RemoveJobRequest { request_id, job_id: read.job_id });
             }
+            Request::CancelJob(cancel) => {
+                cancel.only_unstarted = !cancel.cascade && cancel.grace.is_none() && operation.number.is_multiple_of(3)
+            }
             Request::SubmitJob(SubmitJobRequest { spec: Some(spec), .. }) => {
                 spec.labels.insert("events".to_owned(), "tasks".to_owned());
                 if self.oracle.state.has(scheduler::Feature::Destinations) && self.random.chance(300) {
