@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import hashlib
 import io
+import json
 import subprocess
 import tarfile
 import zipfile
@@ -57,3 +58,10 @@ def wheel(dist, architecture):
 def write_checksums(dist):
     lines = [f"{hashlib.sha256(path.read_bytes()).hexdigest()}  {path.name}\n" for path in dist.glob("millgrid*")]
     (dist / "SHA256SUMS").write_text("".join(lines))
+
+
+def record_install(prefix, dist):
+    """Writes what pip records when it installs the macOS wheel from `dist`."""
+    record = prefix / f"lib/python3.13/site-packages/millgrid_bin-{version()}.dist-info/direct_url.json"
+    record.parent.mkdir(parents=True)
+    record.write_text(json.dumps({"url": (dist / f"millgrid_bin-{version()}-py3-none-macosx_11_0_arm64.whl").as_uri()}))

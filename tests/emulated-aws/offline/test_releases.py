@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import json
 import os
 import re
 import shutil
@@ -14,7 +13,7 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 from emulator import REGION
 from programs import PROGRAMS, TIMEOUT_SECONDS, environment, needs_programs
-from releases import tarball, version, wheel
+from releases import record_install, tarball, version, wheel
 
 pytestmark = needs_programs
 BOTH = ["--pool=x86=m7i.large:0..1", "--pool=arm=m7g.large:0..1"]
@@ -69,9 +68,7 @@ def test_a_client_finds_both_architectures_beside_its_wheel(up, tmp_path):
     assert "can't find the Linux programs for x86-64 or arm64" in up()
     dist = tmp_path / "my dist"
     x86, arm = wheel(dist, "amd64"), tarball(dist, "arm64")
-    record = tmp_path / f"lib/python3.13/site-packages/millgrid_bin-{version()}.dist-info/direct_url.json"
-    record.parent.mkdir(parents=True)
-    record.write_text(json.dumps({"url": (dist / f"millgrid_bin-{version()}-py3-none-macosx_11_0_arm64.whl").as_uri()}))
+    record_install(tmp_path, dist)
     assert packed(up(*BOTH)) == [x86.name, arm.name]
 
     tarball(dist, "arm64", release="0.2.0 (1d01e218)")

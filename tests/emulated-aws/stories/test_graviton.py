@@ -8,7 +8,7 @@ import hashlib
 import pytest
 from emulator import REGION
 from emulator.shell import run
-from releases import tarball
+from releases import record_install, tarball
 
 pytestmark = pytest.mark.soak
 UP = ["aws", "up", "lab", "--region", REGION, "--yes", "--no-test", "--pool=cpu=m7i.large:0..1"]
@@ -31,16 +31,17 @@ def test_a_graviton_pool_is_added_kept_exported_upgraded_and_deleted(account, la
     assert "can't change" in laptop.millgrid(*UP, "--architecture=arm64", code=6)
     up = [*UP, "--pool=arm=m7g.large:0..1"]
     assert "can't find the Linux programs for arm64" in laptop.millgrid(*up, code=2)
-    programs = ["--programs", tarball(account.home / "dist", "arm64"), "--programs", account.programs]
-    assert "x86-64, with arm64 pools" in laptop.millgrid(*up, *programs)
+    programs = ["--programs", tarball(account.home / "dist", "arm64")]
+    record_install(account.programs.parent, account.home / "dist")
+    assert "x86-64, with arm64 pools" in laptop.millgrid(*up)
     first = release_of_pool()
-    assert "0 to create, 0 to change, 0 to delete" in laptop.millgrid(*up, "--plan")
+    assert "0 to create, 0 to change, 0 to delete" in laptop.millgrid(*up, *programs, "--plan")
     laptop.millgrid("aws", "export", "lab", "exported")
     assert first in run("ls", "exported/releases")
 
-    assert "can't find the Linux programs for arm64" in laptop.millgrid("aws", "upgrade", "lab", "--yes", code=2)
     tarball(account.home / "dist", "arm64", release="next")
-    laptop.millgrid("aws", "upgrade", "lab", "--yes", *programs)
+    assert "pools run other programs" in laptop.millgrid(*up, *programs, code=6)
+    laptop.millgrid("aws", "upgrade", "lab", "--yes", *programs, "--programs", account.programs)
     assert release_of_pool() != first
     laptop.millgrid("aws", "down", "lab", "--yes")
     laptop.assert_nothing_is_left()

@@ -113,10 +113,7 @@ async fn prepare(
     let mut settings =
         Settings { allow, with, ..args.base_settings(old, programs, &terraform, &region, invocation).await? };
     args.apply_to(&mut settings, &account).await?;
-    let unchanged = old
-        .filter(|old| old.settings.software == settings.software && (old.phase.is_live() || args.programs.is_empty()));
-    let kept = unchanged.and_then(|old| old.settings.pool_release());
-    change::set_pool_release(&mut settings, kept, &args.programs, invocation).await?;
+    Box::pin(choose_pool_release(args, old, &mut settings, &terraform, invocation)).await?;
     let has_fargate = |settings: &Settings| {
         settings.pools.values().flat_map(|pool| &pool.instance_types).any(|name| name.starts_with(fargate::PREFIX))
     };
@@ -132,6 +129,32 @@ async fn prepare(
         rds_ca::ensure(&state.terraform(), &region, args.plan).await?;
     }
     Ok((terraform, account, settings))
+}
+
+/// Gives the pools of the other architecture their release. On a running grid, only `upgrade` changes it.
+async fn choose_pool_release(
+    args: &Args,
+    old: Option<&GridRecord>,
+    settings: &mut Settings,
+    terraform: &Terraform,
+    invocation: &Invocation,
+) -> Result<(), Failure> {
+    let stored =
+        old.filter(|old| old.settings.software == settings.software).and_then(|old| old.settings.pool_release());
+    let kept = stored.clone().filter(|_| args.programs.is_empty());
+    change::set_pool_release(settings, kept, &args.programs, invocation).await?;
+    let Some((old, chosen)) = old.filter(|old| old.phase.is_live()).zip(settings.pool_release()) else { return Ok(()) };
+    match stored {
+        Some(stored) if stored != chosen => {
+            Err(Failure::conflict(format!("the {} pools run other programs", settings.architecture.other()))
+                .hint(format!("pass `--programs` to `millgrid aws upgrade {}` instead", args.name)))
+        }
+        None if args.programs.is_empty() => {
+            let connection = Connection::new(&invocation.state, old, &terraform.state().outputs()?)?;
+            checks::runs_this_version(&args.name, &connection).await
+        }
+        _ => Ok(()),
+    }
 }
 
 /// The record with the phase in which this command works.

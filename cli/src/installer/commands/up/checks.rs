@@ -14,7 +14,7 @@ use crate::{
         addons::Addon,
         commands::{
             Invocation,
-            change::{self, with_contexts},
+            change::{self, VERSION, with_contexts},
         },
         connection::Connection,
         console::Console,
@@ -133,6 +133,19 @@ pub async fn release_has(feature: &str, name: &str, connection: &Connection) -> 
         }
         None => Ok(()),
     }
+}
+
+/// Fails if a pool with the programs of this version would differ from the coordinators, as after a rollback.
+pub async fn runs_this_version(name: &str, connection: &Connection) -> Result<(), Failure> {
+    let members = connection.status().await?.members;
+    let Some(other) = members.iter().find(|member| !["", VERSION].contains(&member.version.as_str())) else {
+        return Ok(());
+    };
+    Err(Failure::conflict(format!(
+        "{} runs release {}, and the new pool would get {VERSION}",
+        other.name, other.version
+    ))
+    .hint(format!("pass that release as `--programs`, or first run `millgrid aws upgrade {name}`")))
 }
 
 /// A standard grid can become small only until its second coordinator has started, since one of three has no quorum.

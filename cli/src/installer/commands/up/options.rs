@@ -146,10 +146,19 @@ impl Args {
             return Ok(None);
         }
         let preferred = asked.or(old.map(|old| old.settings.architecture)).unwrap_or(Architecture::Amd64);
-        // A grid without machines takes the architecture of a single `--programs`.
-        let is_fixed = asked.is_some() || old.is_some_and(|old| old.phase.is_live() || self.programs.len() != 1);
-        let wanted = if is_fixed { vec![preferred] } else { vec![preferred, preferred.other()] };
-        Box::pin(programs::find(&self.programs, &wanted, console)).await.map(Some)
+        let (other, is_single) = (preferred.other(), self.programs.len() == 1);
+        let is_live = old.is_some_and(|old| old.phase.is_live());
+        let is_other =
+            |choice: &PoolChoice| matches!(choice, PoolChoice::Named(_, pool) if pool.architecture() == Some(other));
+        // Programs of the other architecture are for a pool if the grid is running, and otherwise for the whole grid.
+        let takes_other = if is_live {
+            is_single && self.pool.iter().any(is_other)
+        } else {
+            asked.is_none() && (old.is_none() || is_single)
+        };
+        let wanted = if takes_other { vec![preferred, other] } else { vec![preferred] };
+        let programs = Box::pin(programs::find(&self.programs, &wanted, console)).await?;
+        Ok((!is_live || programs.architecture == preferred).then_some(programs))
     }
 
     /// The grid's stored settings, or those of a new grid, with the software that its machines are to run.
