@@ -151,14 +151,11 @@ impl Args {
         let is_other =
             |choice: &PoolChoice| matches!(choice, PoolChoice::Named(_, pool) if pool.architecture() == Some(other));
         // Programs of the other architecture are for a pool if the grid is running, and otherwise for the whole grid.
-        let takes_other = if is_live {
-            is_single && self.pool.iter().any(is_other)
-        } else {
-            asked.is_none() && (old.is_none() || is_single)
-        };
+        let takes_other = if is_live { is_single } else { asked.is_none() && (old.is_none() || is_single) };
         let wanted = if takes_other { vec![preferred, other] } else { vec![preferred] };
         let programs = Box::pin(programs::find(&self.programs, &wanted, console)).await?;
-        Ok((!is_live || programs.architecture == preferred).then_some(programs))
+        let is_for_pool = is_live && programs.architecture == other && self.pool.iter().any(is_other);
+        Ok((!is_for_pool).then_some(programs))
     }
 
     /// The grid's stored settings, or those of a new grid, with the software that its machines are to run.
