@@ -60,7 +60,22 @@ pub fn with_help(error: &clap::Error, command: &Command, arguments: &[String]) -
     }
     let (message, hint) = of(error);
     let hint = if hint.is_empty() { format!("see `{path} --help`") } else { hint };
+    let lacks_separator = at.get_positionals().any(|one| one.is_last_set() && !one.is_hide_set())
+        && !arguments.iter().any(|word| word == "--");
+    let hint = match error.get(ContextKind::InvalidSubcommand) {
+        Some(ContextValue::String(verb)) if is_verb_of_job(at, verb) => format!("did you mean `job {verb}`?"),
+        _ if error.kind() == ErrorKind::UnknownArgument && lacks_separator => {
+            format!("{hint} (the command to run and its options go after `--`)")
+        }
+        _ => hint,
+    };
     (message, hint)
+}
+
+/// Whether `job VERB` can be suggested. Only the most common of these verbs also work without `job`.
+fn is_verb_of_job(parent: &Command, verb: &str) -> bool {
+    !DESTRUCTIVE_VERBS.contains(&verb)
+        && parent.find_subcommand("job").is_some_and(|job| job.find_subcommand(verb).is_some())
 }
 
 /// The verb that a command line names, e.g. `millgrid job rm`, and its definition.
@@ -107,6 +122,13 @@ mod tests {
         let words: Vec<String> = ["millgrid"].iter().chain(words).map(|word| (*word).to_owned()).collect();
         let error = command.clone().try_get_matches_from(&words).unwrap_err();
         with_help(&error, &command, &words).1
+    }
+
+    #[test]
+    fn hints_name_a_missing_word() {
+        assert_eq!(hint(&["fetch", "last"]), "did you mean `job fetch`?");
+        assert!(hint(&["run", "python3", "simulate.py", "--agents", "5"]).contains("after `--`"));
+        assert!(!hint(&["run", "--agents", "--", "true"]).contains("after `--`"));
     }
 
     #[test]
