@@ -16,6 +16,7 @@ mod packing;
 mod preempt;
 mod purchase;
 mod reservations;
+mod retries;
 mod spread;
 mod worker;
 
@@ -408,18 +409,28 @@ impl<'s> Planner<'s> {
             if most == 0 {
                 continue;
             }
-            let near = self.place_near(head, alternative, most);
+            let mut placed = self.place_retries(head, alternative, most);
+            placed += self.place_near(head, alternative, most - placed);
             let spread = self.spreads.get_mut(&key).expect("it was made");
-            let shares = spread.take(&mut self.workers, &head.bucket.ask, &shape, (most - near) as usize);
-            granted += near + self.hand_out(head, &shares, alternative, false);
+            let shares = spread.take(&mut self.workers, &head.bucket.ask, &shape, (most - placed) as usize, &[]);
+            granted += placed + self.hand_out(head, &shares, alternative, false);
         }
         granted + self.use_reserved_room(head, wanted - granted, false)
+    }
+
+    fn next_ordinal(&self, head: &Head) -> u32 {
+        self.taken.get(&head.turn.1).map_or(0, |taken| taken.next)
+    }
+
+    /// A head's first queued task at or above `from`.
+    fn queued_from(&self, head: &Head, from: u32) -> Option<u32> {
+        head.grown.or_else(|| Some(self.job(head.turn.1).tasks.next(from, TaskPhase::Pending)?.0))
     }
 
     /// Proposes grants of a job's lowest queued tasks for `shares` of (worker's position, count); returns their number.
     fn hand_out(&mut self, head: &Head<'s>, shares: &[(usize, usize)], alternative: usize, ahead: bool) -> u64 {
         let (id, job) = (head.turn.1, self.job(head.turn.1));
-        let mut at = self.taken.get(&id).copied().unwrap_or_default().next;
+        let mut at = self.next_ordinal(head);
         let mut total = 0u32;
         for (worker, count) in shares {
             let mut left = *count as u32;

@@ -38,6 +38,13 @@ pub(crate) struct EndedAttempt {
     pub detail: Box<str>,
 }
 
+impl EndedAttempt {
+    /// Whether the worker couldn't prepare the task or store its outputs.
+    pub fn failed_to_stage(&self) -> bool {
+        matches!(self.cause, Cause::StageIn | Cause::StageOut)
+    }
+}
+
 /// The value that a stored log is verified against (lib/log-format/src/proof.rs).
 pub(crate) type LogProof = [u8; limits::LOG_PROOF_BYTES];
 

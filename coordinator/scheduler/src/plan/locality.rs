@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use super::{Planner, lanes::Head};
-use crate::job::TaskPhase;
 
 /// A source of which workers hold a task's inputs. The planner opens no spec, and caches aren't in the state.
 pub trait Locality {
@@ -42,9 +41,9 @@ impl<'s> Planner<'s> {
             };
             let spread = self.spreads.get_mut(&key).expect("it was made");
             let mut near = spread.of_holders(&self.workers, ask, &holders.held_mib);
-            let mut shares = near.take(&mut self.workers, ask, shape, wanted as usize);
+            let mut shares = near.take(&mut self.workers, ask, shape, wanted as usize, &[]);
             if shares.is_empty() {
-                shares = spread.take(&mut self.workers, ask, shape, wanted as usize);
+                shares = spread.take(&mut self.workers, ask, shape, wanted as usize, &[]);
             }
             let count = self.hand_out(head, &shares, alternative, false);
             granted += count;
@@ -53,10 +52,6 @@ impl<'s> Planner<'s> {
             }
         }
         granted
-    }
-
-    fn next_ordinal(&self, head: &Head) -> u32 {
-        self.taken.get(&head.turn.1).map_or(0, |taken| taken.next)
     }
 
     /// Counts queued tasks from `ordinal` up to one whose inputs a worker holds, if that is among the first `most`.
@@ -73,9 +68,7 @@ impl<'s> Planner<'s> {
 
     /// The first queued task at or above `from`, and the holders of its inputs.
     fn holders_from(&mut self, head: &Head, from: u32) -> Option<(u32, Holders)> {
-        let (locality, id) = (self.locality.as_deref_mut()?, head.turn.1);
-        let job = self.state.jobs.get(id)?;
-        let ordinal = head.grown.or_else(|| Some(job.tasks.next(from, TaskPhase::Pending)?.0))?;
-        Some((ordinal, locality.holders(id, job.text.spec(), ordinal)?))
+        let (ordinal, job) = (self.queued_from(head, from)?, self.job(head.turn.1));
+        Some((ordinal, self.locality.as_deref_mut()?.holders(head.turn.1, job.text.spec(), ordinal)?))
     }
 }

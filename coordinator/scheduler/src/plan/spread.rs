@@ -109,18 +109,24 @@ impl Spread {
         self.heap.is_empty() && self.machines.preference_score().is_none()
     }
 
-    /// Takes room for `wanted` tasks, as far as there is any: (worker, how many), by worker.
+    /// Takes room for `wanted` tasks, as far as there is any outside the `avoided` workers: (worker, how many), by worker.
     pub fn take(
         &mut self,
         workers: &mut [Worker],
         ask: &Requirements,
         shape: &Shape,
         wanted: usize,
+        avoided: &[usize],
     ) -> Vec<(usize, usize)> {
         let mut shares: Vec<(usize, usize)> = Vec::new();
         let mut left = wanted;
+        let (mut skipped_machines, mut skipped_workers) = (Vec::new(), Vec::new());
         while left > 0 {
             if let Some(room) = self.next_machine(workers, left) {
+                if avoided.contains(&room.worker) {
+                    skipped_machines.push(room);
+                    continue;
+                }
                 let taken = self.fill(room, &mut workers[room.worker], (ask, shape), left);
                 shares.extend((taken > 0).then_some((room.worker, taken)));
                 left -= taken;
@@ -129,6 +135,10 @@ impl Spread {
             let Some(top) = self.heap.pop() else { break };
             let worker = &mut workers[top.worker];
             if !worker.fits(ask, shape) {
+                continue;
+            }
+            if avoided.contains(&top.worker) {
+                skipped_workers.push(top);
                 continue;
             }
             let now = Entry { share: share(worker, self.placement), leases: worker.leases, ..top };
@@ -144,6 +154,8 @@ impl Spread {
                 self.heap.push(Entry { share: share(worker, self.placement), leases: worker.leases, ..top });
             }
         }
+        skipped_machines.into_iter().for_each(|room| self.machines.push(room));
+        self.heap.extend(skipped_workers);
         // One run of consecutive tasks per worker keeps the log entry small.
         shares.sort_unstable();
         shares.dedup_by(|next, kept| {

@@ -31,9 +31,13 @@ fn a_worker_on_which_everything_fails_is_quarantined_and_says_so() {
     let scratch = grid.state().join("worker-1/scratch");
     std::fs::remove_dir_all(&scratch).unwrap();
     std::fs::write(&scratch, "").unwrap();
+    // Even a task that prefers this worker goes elsewhere after one failure.
+    let lone = grid.submit(&["--prefer", "zone=dev-a", "--scratch", "1G", "--", "true"]);
+    grid.succeeds(lone, SHORT_TIMEOUT);
+    assert!(whole(&grid.task(lone), "attempt") <= 2);
     let mut jobs = Vec::new();
     // The quarantine begins with a failure after other tasks have succeeded elsewhere, so jobs keep coming. Each has
-    // many tasks, because on an idle grid a single retry can go to the broken worker every time.
+    // more tasks than the healthy worker can take at once.
     let shown = eventually("it is quarantined", SHORT_TIMEOUT * 2, || {
         jobs.push(grid.submit(&["--array", "0-9", "--scratch", "1G", "--", "sleep", "0.2"]));
         let shown = grid.worker("worker-1");

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use proto::v1::{AttemptKey, Cause};
+use proto::v1::AttemptKey;
 
 use super::wants_another_worker;
 use crate::{
@@ -17,10 +17,6 @@ use crate::{
     limits,
     session::{Evidence, Health, Session, Suspicion},
 };
-
-fn is_staging(cause: Cause) -> bool {
-    matches!(cause, Cause::StageIn | Cause::StageOut)
-}
 
 impl Evidence {
     /// The owner on whose tasks alone the evidence rests.
@@ -50,7 +46,7 @@ impl Step<'_> {
             evidence.failed_owners.push(owner.clone());
         }
         let staged = evidence.staged_elsewhere;
-        let by_staging = (is_staging(fact.cause) && staged >= limits::QUARANTINE_STAGINGS)
+        let by_staging = (fact.failed_to_stage() && staged >= limits::QUARANTINE_STAGINGS)
             .then(|| format!("{staged} tasks failed to stage there and then succeeded elsewhere"));
         if let Some(reason) = by_row.or(by_staging) {
             evidence.suspicion.get_or_insert_with(|| Suspicion { owner, reason: reason.into(), confirmations: 0 });
@@ -120,7 +116,7 @@ impl State {
         if key.attempt > 1
             && let Some(previous) = self.jobs.get(key.job_id).and_then(|job| job.newest_fact(key.ordinal))
             && previous.session != id
-            && is_staging(previous.cause)
+            && previous.failed_to_stage()
             && let Some(other) = self.sessions.get_mut(&previous.session)
             && !other.health.failed_jobs.is_empty()
         {
